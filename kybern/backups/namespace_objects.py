@@ -286,3 +286,9 @@ def relations(stored: Stored, uids: Mapping[str, str]) -> Document:
     owners = [o | {"uid": uids[o["uid"]]} for o in stored.metadata.get("ownerReferences") or () if o["uid"] in uids]
     managers = [entry for entry in stored.metadata.get("managedFields") or () if not entry.get("subresource")]
     return ({"ownerReferences": owners} if owners else {}) | ({"managedFields": managers} if managers else {})
+
+
+def lacks_relations(live: Document, mark: tuple[str, str], manager: str) -> bool:
+    """Whether `manager` has created an object with the annotation `mark`, and has not yet given it its `relations`."""
+    managers = {entry.get("manager") for entry in live["metadata"].get("managedFields") or ()}
+    return mark in (live["metadata"].get("annotations") or {}).items() and manager in managers

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from kybern.admin.backups.restoring import images, namespace, progress
+from kybern.admin.backups.restoring.creating import Creator
 from kybern.admin.backups.restoring.namespace_plan import Choice
 from kybern.admin.backups.restoring.source import Source
 from kybern.api import resources
@@ -278,6 +279,48 @@ async def test_an_interrupted_restore_is_completed_with_its_role_bindings(cluste
             await cluster.restore(binding_of("ada"))
     await cluster.restore(binding_of("ada"))
     assert await cluster.names(ROLE_BINDINGS) == ["ada"]
+
+
+def web_with_site():
+    labels, backend = {"app": "web"}, {"service": {"name": "web", "port": {"number": 80}}}
+    template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "web", "image": "web"}]}}
+    spec = {"selector": {"matchLabels": labels}, "template": template}
+    manager = {"manager": "deployer", "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1"}
+    meta = {"managedFields": [{**manager, "fieldsV1": {"f:spec": {"f:selector": {}}}}]}
+    rules = [{"host": "shop.test", "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}]
+    return (
+        stored("services/shop/web", "Service", spec={"selector": labels, "ports": [{"port": 80}]}),
+        stored("deployments/shop/web", "Deployment", "apps/v1", meta=meta, spec=spec),
+        stored("ingresses/shop/web", "Ingress", "networking.k8s.io/v1", spec={"rules": rules}),
+    )
+
+
+async def test_an_interrupted_restore_is_completed_with_its_ingress(cluster, monkeypatch):
+    *_, ingress = objects = web_with_site()
+    post = Creator.post
+
+    async def post_until_ingress(creator, one, document):
+        if one.plural == "ingresses":
+            raise ConnectionError
+        return await post(creator, one, document)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(Creator, "post", post_until_ingress)
+        with pytest.raises(ConnectionError):
+            await cluster.restore(*objects)
+    assert await cluster.names(resources.DEPLOYMENTS) == ["web"]
+
+    await cluster.restore(*objects)
+    assert await cluster.names(ingress.resource) == ["web"]
+
+    await cluster.client.delete(ingress.resource, "web", "shop")
+    assert "ingress/web is not restored, because web would be open" in await cluster.restore(*objects)
+
+
+async def test_a_custom_resource_with_the_kind_of_a_workload_is_not_read_as_one(cluster):
+    await cluster.create()
+    job = stored("batch.example.org/jobs/shop/train", "Job", "batch.example.org/v1", spec={"tasks": []})
+    assert "train" in await cluster.restore(job, dry_run=True)
 
 
 @pytest.mark.parametrize(("target", "uids"), [("shop", "uid-Namespace-shop"), ("copy", None)])

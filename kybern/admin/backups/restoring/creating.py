@@ -163,8 +163,7 @@ class Creator:
 
     def lacks_relations(self, live: Document) -> bool:
         """Whether this run or an earlier one has created an object, and not yet set its owners and field managers."""
-        managers = {entry.get("manager") for entry in live["metadata"].get("managedFields") or ()}
-        return self.mark in (live["metadata"].get("annotations") or {}).items() and self.manager in managers
+        return namespace_objects.lacks_relations(live, self.mark, self.manager)
 
     async def post(self, stored: Stored, document: Document) -> Object:
         """Create a saved object with this document."""

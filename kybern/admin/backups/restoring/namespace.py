@@ -38,8 +38,6 @@ from kybern.errors import UserError
 from kybern.formatting import count
 from kybern.key import Key
 
-_MANAGER = "kybern-restore"
-
 
 async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Report) -> list[str]:
     """Recreate a namespace's objects and images from a backup, and return a message for each failure.
@@ -76,7 +74,8 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
     if choice.dry_run:
         return []
     rewrite = _rewriter(objects, choice.target, backup.short_id, awaited, retained)
-    creator = Creator(api, choice.target, _MANAGER, (recovery.RESTORED_FROM, backup.short_id), rewrite, tell, objects)
+    mark = recovery.RESTORED_FROM, backup.short_id
+    creator = Creator(api, choice.target, namespace_plan.MANAGER, mark, rewrite, tell, objects)
     await _create_namespace(api, creator, saved, plan, live, backup.short_id)
     if live is not None and not choice.only:
         await _complete_namespace(api, saved, live.metadata, tell)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from kybern.admin import reachability
 from kybern.admin.backups.restoring import side_effects
 from kybern.admin.backups.restoring.side_effects import SideEffect
-from kybern.api.helpers.backups import namespace_uids
+from kybern.api.helpers.backups import namespace_uids, recovery
 from kybern.api.helpers.imports import MOVED_OUT
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
@@ -19,13 +19,15 @@ from kybern.api.resources import BUILT_IN, CONFIG_MAPS, PODS, SECRETS
 from kybern.backups import namespace_objects, per_node_volumes
 from kybern.backups.cluster_state import Stored
 from kybern.claims.folders import folders_in
-from kybern.claims.users import users_in
+from kybern.claims.users import WORKLOAD_KINDS, users_in
 from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formatting import kubectl, several
 
 # Controllers put these into every namespace.
 ALWAYS_THERE = {("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")}
+# The field manager of a restored object, until it gets those that it had.
+MANAGER = "kybern-restore"
 IN_USE = "the namespace is in use"
 # A namespace that is in use has some of these, whatever was saved.
 SIGNS_OF_USE = (ROLE_BINDINGS, SECRETS, CONFIG_MAPS, PODS, PERSISTENT_VOLUME_CLAIMS)
@@ -131,9 +133,23 @@ def of_objects(
     return Plan(objects, missing, needed, withheld)
 
 
-def without_side_effects(plan: Plan, live: Live, is_asked_for: Callable[[Stored], bool]) -> Plan:
-    """Return the plan without the objects that would harm what runs in the namespace, nor those that they control."""
-    effects = side_effects.find(plan.objects, plan.missing, list(live.objects.values()))
+def without_side_effects(plan: Plan, live: Live, backup: str, is_asked_for: Callable[[Stored], bool]) -> Plan:
+    """Return the plan without the objects that would harm what runs in the namespace, nor those that they control.
+
+    A workload that an interrupted restore of this backup has created needs no protection from the rest of it. Otherwise
+    the second run would withhold every Ingress that the first one has not reached.
+    """
+    # A custom resource may have the kind of a built-in one, such as Job, and quite other fields.
+    known = {each.qualified for each in (*AT_RISK, PERSISTENT_VOLUME_CLAIMS)}
+    saved, coming = ([each for each in some if _identity(each)[0] in known] for some in (plan.objects, plan.missing))
+    mark = recovery.RESTORED_FROM, backup
+    present = [
+        each
+        for (resource, _), each in live.objects.items()
+        if resource in known
+        and not (each["kind"] in WORKLOAD_KINDS and namespace_objects.lacks_relations(each, mark, MANAGER))
+    ]
+    effects = side_effects.find(saved, coming, present)
     harmful = [each for each in effects if not is_asked_for(each.stored)]
     away = {stored.key for stored in _with_controlled(plan.objects, [each.stored for each in harmful])}
     objects, missing = ([stored for stored in some if stored.key not in away] for some in (plan.objects, plan.missing))
@@ -213,7 +229,7 @@ def make(saved: Stored, state: Sequence[Stored], live: Live | None, choice: Choi
 
     plan = of_objects(objects, state, live, lambda one: gives_all or is_asked_for(one))
     if live is not None:
-        plan = without_side_effects(plan, live, is_asked_for)
+        plan = without_side_effects(plan, live, backup, is_asked_for)
     inherits = same_name and not (is_namesake and choice.only)
     inherited = uids - (live.lineage if live is not None else frozenset()) if inherits else frozenset()
     return replace(plan, inherited=inherited, is_namesake=is_namesake, fills=fills and not choice.only)

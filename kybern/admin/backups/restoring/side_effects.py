@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from kybern.admin import reachability
 from kybern.backups.cluster_state import Stored
-from kybern.claims.users import WORKLOAD_KINDS, User, users_in
+from kybern.claims.users import WORKLOAD_KINDS, User, has_ended, users_in
 from kybern.document import Document
 
 
@@ -41,11 +41,9 @@ def _second_writers(
     claims = [each["metadata"]["name"] for each in live if each["kind"] == "PersistentVolumeClaim"]
 
     def writers(documents: Sequence[Document]) -> list[User]:
-        return [
-            user
-            for user in users_in([each for each in documents if each["kind"] in WORKLOAD_KINDS], claims)
-            if user.writes
-        ]
+        # A stopped workload may start again, but a Job that has ended does not.
+        workloads = [each for each in documents if each["kind"] in WORKLOAD_KINDS and not has_ended(each)]
+        return [user for user in users_in(workloads, claims) if user.writes]
 
     known = {(user.claim, user.kind, user.name) for user in writers([stored.document for stored in saved])}
     newcomers = {user.claim: user for user in writers(list(live)) if (user.claim, user.kind, user.name) not in known}

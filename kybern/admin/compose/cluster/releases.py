@@ -8,7 +8,7 @@ up those weeks. So a release counts as failed only on the evidence that a pod of
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 from kybern.admin.compose import naming
@@ -37,7 +37,7 @@ def applied_unseen_at(history: History, journal: Journal) -> datetime | None:
     return deploys[0].started
 
 
-def has_never_worked(history: History, pods: Iterable[Pod], applied_at: datetime, now: datetime) -> bool:
+def has_never_worked(history: History, pods: Sequence[Pod], applied_at: datetime, now: datetime) -> bool:
     """Return whether a pod of a service that the current release has changed has only failed since it was applied."""
     earlier = {each["metadata"]["name"]: each["spec"]["template"] for each in history.previous.workloads}
     changed = {
@@ -49,9 +49,17 @@ def has_never_worked(history: History, pods: Iterable[Pod], applied_at: datetime
         created = pod.metadata.creation_timestamp
         if pod.metadata.labels.get(naming.SERVICE) not in changed or pod.deleting or created is None:
             continue
-        if abs(created - applied_at) < _ROLLOUT_TIME and _has_only_failed(pod, created, now):
+        is_evidence = abs(created - applied_at) < _ROLLOUT_TIME and not _has_successor(pod, created, pods)
+        if is_evidence and _has_only_failed(pod, created, now):
             return True
     return False
+
+
+def _has_successor(pod: Pod, created: datetime, pods: Sequence[Pod]) -> bool:
+    """A task's failed attempt and an evicted pod stay for their logs, also when the next pod has worked."""
+    service = pod.metadata.labels[naming.SERVICE]
+    own = (each.metadata for each in pods if each.metadata.labels.get(naming.SERVICE) == service)
+    return pod.finished and any((each.creation_timestamp or created) > created for each in own)
 
 
 def _has_only_failed(pod: Pod, created: datetime, now: datetime) -> bool:

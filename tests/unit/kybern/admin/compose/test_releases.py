@@ -23,7 +23,7 @@ def entry(web_image):
     return SimpleNamespace(workloads=[{"metadata": {"name": n}, "spec": {"template": i}} for n, i in images.items()])
 
 
-def pod(service="web", created=0, crashed=None, restarts=0, running_since=None, unready_since=None):
+def pod(service="web", created=0, crashed=None, restarts=0, running_since=None, unready_since=None, phase="Running"):
     status = {"name": service, "image": "a", "imageID": "", "ready": False, "restartCount": restarts}
     if crashed is not None:
         status["lastState"] = {"terminated": {"exitCode": 1, "startedAt": at(crashed - 1), "finishedAt": at(crashed)}}
@@ -33,7 +33,7 @@ def pod(service="web", created=0, crashed=None, restarts=0, running_since=None, 
     metadata = {"name": service, "labels": {naming.SERVICE: service}, "creationTimestamp": at(created)}
     conditions = [] if unready_since is None else [unready]
     return msgspec.convert(
-        {"metadata": metadata, "status": {"containerStatuses": [status], "conditions": conditions}}, Pod
+        {"metadata": metadata, "status": {"phase": phase, "containerStatuses": [status], "conditions": conditions}}, Pod
     )
 
 
@@ -53,3 +53,12 @@ def pod(service="web", created=0, crashed=None, restarts=0, running_since=None, 
 def test_the_verdict(its_pod, now, has_failed):
     history = SimpleNamespace(previous=entry("web:1"), current=entry("web:2"))
     assert has_never_worked(history, [its_pod], APPLIED, at(now)) == has_failed
+
+
+@pytest.mark.parametrize(
+    ("second", "has_failed"),
+    [(pod(created=15, phase="Succeeded"), False), (pod(created=15, crashed=18, phase="Failed"), True)],
+)
+def test_the_last_attempt_of_a_task_decides(second, has_failed):
+    history = SimpleNamespace(previous=entry("web:1"), current=entry("web:2"))
+    assert has_never_worked(history, [pod(crashed=3, phase="Failed"), second], APPLIED, at(30 * DAY)) == has_failed

@@ -76,6 +76,33 @@ async def test_a_command_leaves_all_objects_of_another_running_service_alone(sho
     assert "its site stays as it is, although the file differs; `kybern compose up -d web`" in shop.said
 
 
+@pytest.mark.parametrize("site", ["host: tool.test", "host: shop.test, path: /api"])
+async def test_the_site_of_a_service_that_has_never_run_leaves_a_running_site_alone(shop, site):
+    web = "x-kybern: {https: {host: shop.test, port: 80, password: users}}"
+    tool = f"  tool: {{image: a, x-kybern: {{https: {{{site}, port: 80, password: users}}}}}}\n"
+    secrets = "secrets: {users: {file: users}}"
+    (shop.folder / "users").write_text("ada:first-password")
+    await shop.apply(web, secrets, name="web")
+    before = await contents(shop)
+
+    (shop.folder / "users").write_text("eve:second-password")
+    await shop.apply(web, tool + secrets, up_options(**RUN_TOOL), "web")
+
+    assert await contents(shop) == before
+
+
+@pytest.mark.parametrize(
+    "rest", ["", "networks: {default: {driver_opts: {com.docker.network.bridge.enable_icc: '0'}}}"]
+)
+async def test_a_run_leaves_the_policy_of_a_network_alone(shop, rest):
+    await shop.apply("ports: ['127.0.0.1:8080:80']", name="web")
+    before = await contents(shop)
+
+    await shop.apply("expose: [80]", rest, up_options(prune=True, **RUN_WEB), "web")
+
+    assert await contents(shop) == before
+
+
 async def test_the_command_of_a_run_gets_its_own_secrets_until_the_next_up(shop):
     await apply(shop, project_of(shop, 1))
 

@@ -17,6 +17,7 @@ import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import (
+    POLICY,
     WORKLOADS,
     ObjectName,
     containers_of,
@@ -31,7 +32,7 @@ from kybern.admin.compose.cluster.objects import (
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.drafting.keeping import keeping, last_applied
-from kybern.admin.compose.https.ingresses import backend_of, secrets_of
+from kybern.admin.compose.https.ingresses import backend_of, place_of, secrets_of
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import COPY, ROLE, Document
 from kybern.admin.compose.project import Project, did_you_mean
@@ -146,6 +147,10 @@ def spare_untouched(converted: ConvertedProject, state: State, scope: Scope) -> 
         return converted
     in_file = {service for each in converted.workloads for service in services_of(each.document)}
     result = _keep_services_and_tasks(converted, state, scope.untouched & in_file)
+    if scope.idle:
+        # The policy of a network holds for all of its services. Only an `up` may change or remove it.
+        networks = [name for name, each in state.owned.items() if name[0] == POLICY and not service_of(each)]
+        result = _take_from_cluster(result, state, (), networks)
     return _keep_contents(_keep_routes(result, state, scope), state, scope)
 
 
@@ -172,6 +177,8 @@ def _keep_routes(converted: ConvertedProject, state: State, scope: Scope) -> Con
     """Take the routes to the untouched services from the cluster, with their passwords and certificates.
 
     A route of an untouched service changes only if the file gives its host and path to a service that the apply starts.
+    A service that the apply does not start gets no path on such a host, where it would answer in the other's place with
+    503, and it does not renew a password that they share.
     """
     started = {
         service for each in converted.workloads if scope.starts(each.document) for service in services_of(each.document)
@@ -179,13 +186,19 @@ def _keep_routes(converted: ConvertedProject, state: State, scope: Scope) -> Con
     wanted = {name_of(each): each for each in converted.shared if _is_route(each)}
     present = {name: each for name, each in state.owned.items() if _is_route(each)}
     taken_over = {name for name, each in wanted.items() if backend_of(each) in started}
-    withheld = {name for name, each in wanted.items() if backend_of(each) in scope.untouched}
+    hosts = {place_of(each).host for each in present.values() if backend_of(each) in scope.untouched}
+    withheld = {
+        name
+        for name, each in wanted.items()
+        if backend_of(each) in scope.untouched or (name not in taken_over and place_of(each).host in hosts)
+    }
     kept = {name for name, each in present.items() if name in withheld or backend_of(each) in scope.untouched}
     kept -= taken_over
     applied = [each for name, each in wanted.items() if name not in withheld | kept]
-    of_applied = _secrets_of(applied) | set(references([each.document for each in converted.workloads]))
-    withheld_secrets = _secrets_of(wanted[name] for name in withheld) - of_applied
-    kept_secrets = (_secrets_of(present[name] for name in kept) & state.owned.keys()) - of_applied
+    mounted = set(references([each.document for each in converted.workloads]))
+    of_started = _secrets_of(wanted[name] for name in taken_over) | mounted
+    withheld_secrets = _secrets_of(wanted[name] for name in withheld) - _secrets_of(applied) - mounted
+    kept_secrets = (_secrets_of(present[name] for name in kept) & state.owned.keys()) - of_started
     result = _take_from_cluster(converted, state, withheld | withheld_secrets, kept | kept_secrets)
 
     shared = {name_of(each): each for each in result.shared}

@@ -89,7 +89,8 @@ class Gain:
         audience = f"those who pass its {_listed(way.guards)}" if way.guards else "everybody"
         if way.door is Door.PODS:
             return "open to the pods of other namespaces"
-        where = f"at {way.address}" if way.door is Door.SITE else f"on port {(way.address or way.target) or 'all'}"
+        port = way.address or way.target
+        where = f"at {way.address}" if way.door is Door.SITE else f"on port {port}" if port else "on all its ports"
         without = f", without its {_listed(self.lost)}" if self.lost else ""
         return f"open to {audience} {where.removesuffix('/TCP')}{without}"
 
@@ -142,7 +143,7 @@ def _leading_to_the_same(
     ports = [each for each in known if each.door is Door.PORT]
     if way.door is Door.PORT:
         same = [each for each in ports if each.target in ("", way.target) or each.address == way.address]
-        if way.target not in site_ports or any(each.guards <= way.guards for each in same):
+        if way.target not in ("", *site_ports) or any(each.guards <= way.guards for each in same):
             return [same] if same else []
     to_all_pages = [each for each in ports if not each.target or each.target in site_ports]
     sites = [each for each in known if each.door is Door.SITE]
@@ -265,11 +266,21 @@ class _Namespace:
             if not selecting:
                 yield Way(name, Door.PODS, Ref(workload["kind"], name))
             for policy, spec in selecting:
-                for rule in (rule for rule in spec.get("ingress") or () if not rule.get("from")):
+                for rule in (rule for rule in spec.get("ingress") or () if _admits_all_namespaces(rule)):
                     targets = [
                         _port(port["port"], port) if "port" in port else "" for port in rule.get("ports") or [{}]
                     ]
                     yield from (Way(name, Door.PODS, Ref("NetworkPolicy", policy), target=each) for each in targets)
+
+
+def _admits_all_namespaces(rule: _Document) -> bool:
+    def is_everybody(peer: _Document) -> bool:
+        if block := peer.get("ipBlock"):
+            return block["cidr"].endswith("/0") and not block.get("except")
+        parts = (*(peer.get("namespaceSelector") or {}).values(), *(peer.get("podSelector") or {}).values())
+        return "namespaceSelector" in peer and not any(parts)
+
+    return not rule.get("from") or any(map(is_everybody, rule["from"]))
 
 
 def address_of(port: _Document) -> str:

@@ -2,6 +2,7 @@
 
 import json
 from datetime import timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 from cryptography import x509
@@ -13,6 +14,7 @@ from kybern import pki
 from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.https.ingresses import place_of
 from kybern.admin.compose.https_choices import HttpsChoices, Site
+from kybern.admin.compose.operations.objects import Apply
 from kybern.api.helpers.ingress_annotations import NGINX
 from kybern.api.helpers.ingress_order import is_guarded
 from kybern.api.resources import INGRESSES, SECRETS, SERVICES
@@ -62,6 +64,40 @@ async def test_a_rollback_publishes_no_way_around_a_password(tmp_path, monkeypat
         await shop.roll_back()
         assert [port["port"] for port in shop.read(SERVICES, "web-published")["spec"]["ports"]] == [2222]
         assert "on port 8080, without its password or login. That stays closed" in " ".join(shop.said.split())
+
+
+async def test_a_rollback_keeps_a_port_that_has_moved_to_localhost(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply("ports: ['5432:5432']")
+        await shop.apply("ports: ['127.0.0.1:5432:5432'], command: [newer]")
+        await shop.roll_back()
+        assert (shop.has(SERVICES, "db-localhost"), shop.has(SERVICES, "db-published")) == (True, False)
+
+
+async def test_a_rollback_brings_back_the_site_that_an_interrupted_apply_has_removed(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await up(shop, "a.test")
+        with monkeypatch.context() as patched:
+            patched.setattr(Apply, "run", AsyncMock(side_effect=UserError("cut off")))
+            with pytest.raises(UserError, match="cut off"):
+                await up(shop, "b.test")
+        assert not shop.has(INGRESSES, "a.test")
+        await shop.roll_back()
+        assert shop.has(INGRESSES, "a.test")
+
+
+async def test_a_dry_run_says_what_would_open(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply("expose: [5432]")
+        await shop.apply("ports: ['5432:5432']", options=up_options(dry_run=True))
+        assert "db would be open to everybody on port 5432" in shop.said
+
+
+async def test_the_hosts_network_does_not_take_the_place_of_a_password(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await up(shop, PROTECTED)
+        with pytest.raises(UserError, match="on all its ports, without its password"):
+            await up(shop, [], more="network_mode: host")
 
 
 async def test_the_hosts_network_is_named_as_a_way_around(tmp_path, monkeypatch):

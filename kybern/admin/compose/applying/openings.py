@@ -24,6 +24,7 @@ from kybern.admin.compose.https.ingresses import backend_of, place_of, with_main
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
 from kybern.admin.reachability import Door, Gain, Guard, address_of, find_gains
+from kybern.api.helpers.docker_network import LOCALHOST
 from kybern.api.helpers.ingress_annotations import in_maintenance
 
 _FIELDS = {Door.SITE: "https", Door.PORT: "ports", Door.PODS: "networks"}
@@ -72,7 +73,7 @@ def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]
 
     Its routes must have the present restrictions already. Maintenance is no part of a release, so it stays as it is.
     """
-    present = _present(state)
+    present = {**_still_to_open(state), **_present(state)}
     revision, notes = _keep_maintenance(revision, [each for each in present.values() if each["kind"] == "Ingress"])
     gains = _gains_of(revision, present)
     if isolated := [gain for gain in gains if gain.way.door is Door.PODS and not gain.way.target]:
@@ -84,7 +85,7 @@ def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]
             notes.append(Note(gain.way.workload, "network_mode", text, Weight.DATA))
         # A route that lacks a guard which was added by hand keeps that guard, or takes it over.
         elif gain.way.door is Door.PORT or (gain.way.door is Door.SITE and not gain.lost):
-            revision = _close(revision, gain)
+            revision = _keep_localhost(_close(revision, gain), gain.way.workload, state, present)
             notes.append(_note_closed(gain))
     for gain in (gain for gain in _gains_of(revision, present) if gain.way.through.kind == POLICY):
         revision = _close(revision, gain)
@@ -100,6 +101,22 @@ def _present(state: State) -> dict[ObjectName, Document]:
         if not running or ((service_of(document) or name[1]) not in running and name[0] not in ("Ingress", POLICY))
     }
     return {**remembered, **state.owned}
+
+
+def _still_to_open(state: State) -> dict[ObjectName, Document]:
+    """An apply removes old routes and ports before it creates new ones. One that ends in between has closed nothing."""
+    manifests = state.last_manifests if state.history.unfinished else {}
+    return {name: document for name, document in manifests.items() if name[0] in ("Ingress", "Service")}
+
+
+def _keep_localhost(revision: Revision, service: str, state: State, present: Mapping[ObjectName, Document]) -> Revision:
+    """A port that has been bound to 127.0.0.1 since stays so, or a proxy on the node would lose the service."""
+    shared = {name_of(each): each for each in revision.shared}
+    for name, each in present.items():
+        is_local = LOCALHOST in each["metadata"].get("annotations", ()) and each["spec"].get("type") == "ClusterIP"
+        if is_local and service_of(each) == service:
+            shared.setdefault(name, keeping.last_applied(state, each) if name in state.owned else dict(each))
+    return structs.replace(revision, shared=list(shared.values()))
 
 
 def _gains_of(revision: Revision, present: Mapping[ObjectName, Document]) -> list[Gain]:

@@ -94,10 +94,12 @@ class Tell(Operation):
     """Prints a line."""
 
     text: str
+    # The line for a dry run, if `text` would not be true there.
+    forecast: str = ""
     effect = Effect.REPORT
 
     def describe(self) -> str:
-        return self.text
+        return self.forecast or self.text
 
     async def run(self, context: Context) -> None:
         context.output.line(self.text)

@@ -52,7 +52,7 @@ def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry
     for text in failed_requests.foresee(goal.converted, goal.state, demands.changed_workloads):
         yield Tell("", warning(text))
     for gain in demands.gains:
-        yield Tell("", Notice(f"{gain.way.workload} is now {gain}"))
+        yield Tell("", Notice(f"{gain.way.workload} is now {gain}"), f"{gain.way.workload} would be {gain}")
     yield from lifecycle.forget_move_out(demands.stale_claims)
     for name in removals.unlabelled:
         yield Mark("old pods may still need it", name, "labels", {ROLE: COPY})

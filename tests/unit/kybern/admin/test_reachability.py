@@ -32,6 +32,10 @@ def port(number, target, app="web", **spec):
     return document("Service", f"p{number}", {"type": "LoadBalancer", "selector": {"app": app}, "ports": ports, **spec})
 
 
+def admitting(peer):
+    return document("NetworkPolicy", "more", {"podSelector": {}, "ingress": [{"from": [peer]}]})
+
+
 WEB = [workload(), document("Service", "web", {"selector": {"app": "web"}, "ports": [{"port": 80}]})]
 LOCKED, ADMIN = site(annotations=PASSWORD), site(path="/admin", annotations=PASSWORD)
 ISOLATION = document("NetworkPolicy", "own", {"podSelector": {}, "ingress": [{"from": [{"podSelector": {}}]}]})
@@ -53,6 +57,8 @@ NO_PASSWORD = ", without its password or login"
         ([LOCKED], [LOCKED, port(2222, 22)], "open to everybody on port 2222"),
         ([FOR_OFFICE], [port(8000, 80)], "open to everybody on port 8000, without its list of addresses"),
         ([ISOLATION], [], "open to the pods of other namespaces"),
+        ([ISOLATION], [ISOLATION, admitting({"namespaceSelector": {}})], "open to the pods of other namespaces"),
+        ([ISOLATION], [admitting({"ipBlock": {"cidr": "0.0.0.0/0"}})], "open to the pods of other namespaces"),
     ],
 )
 def test_a_way_in_that_admits_more_clients_is_a_gain(before, after, gain):
@@ -97,3 +103,13 @@ def test_a_restore_withholds_a_second_writer_unless_both_were_saved():
     claim, old, new = document("PersistentVolumeClaim", "rows", {}), workload("db", "rows"), workload("pg", "rows")
     assert list(harms([claim, old], [claim, new])) == ["db"]
     assert harms([claim, old, new], [claim, new]) == {}
+
+
+def test_a_job_that_has_ended_is_no_second_writer():
+    claim, status = (
+        document("PersistentVolumeClaim", "rows", {}),
+        {"conditions": [{"type": "Failed", "status": "True"}]},
+    )
+    job = {**workload("repair", "rows"), "kind": "Job"}
+    assert list(harms([claim, workload("db", "rows")], [claim, job])) == ["db"]
+    assert harms([claim, workload("db", "rows")], [claim, {**job, "status": status}]) == {}

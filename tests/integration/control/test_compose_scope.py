@@ -103,6 +103,14 @@ async def test_a_run_leaves_the_policy_of_a_network_alone(shop, rest):
     assert await contents(shop) == before
 
 
+async def test_a_run_does_not_claim_to_open_what_it_leaves_alone(shop):
+    await shop.apply("expose: [80]", name="web")
+
+    await shop.apply("ports: [{target: 80, published: 8080, mode: host}]", "", up_options(**RUN_WEB), "web")
+
+    assert "open to" not in shop.said
+
+
 async def test_the_command_of_a_run_gets_its_own_secrets_until_the_next_up(shop):
     await apply(shop, project_of(shop, 1))
 

@@ -35,12 +35,17 @@ def find_in_apply(
     states: Sequence[State],
     renamed: Mapping[str, str],
     inherited: Mapping[ObjectName, Protection],
+    *,
     removed: Collection[ObjectName],
+    spared: Collection[ObjectName],
 ) -> list[Gain]:
-    """Return the gains of an apply. The first of the `states` is the project's, and a second one its parent's."""
+    """Return the gains of an apply, which leaves the `spared` objects as they are.
+
+    The first of the `states` is the project's, and a second one its parent's.
+    """
     state = states[0]
     after = {name: document for name, document in state.owned.items() if name not in removed}
-    for document in converted.manifests():
+    for document in (each for each in converted.manifests() if name_of(each) not in spared):
         stored = state.owned.get(name := name_of(document))
         by_hand = added_to(stored, state.project) if stored is not None else inherited.get(name, Protection())
         annotations = {**document["metadata"].get("annotations", {}), **by_hand.annotations}

@@ -81,7 +81,9 @@ def check(goal: Goal, seen: Observed) -> Demands:
     states = [goal.state, *([goal.inheritance.state] if goal.inheritance is not None else [])]
     demands.notes += restrictions.notes(converted, states, goal.mounted.renamed, demands.inherited)
     if removed or any(step.changes for step in demands.steps.values()):
-        demands.gains = openings.find_in_apply(converted, states, goal.mounted.renamed, demands.inherited, removed)
+        demands.gains = openings.find_in_apply(
+            converted, states, goal.mounted.renamed, demands.inherited, removed=removed, spared=set(goal.spared)
+        )
         demands.notes += openings.refuse_ways_around(demands.gains, converted)
     require_no_blockers(demands.notes, strict=options.strict)
     return demands

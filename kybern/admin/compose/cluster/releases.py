@@ -3,7 +3,8 @@
 `up -d` does not wait for the services, so the history takes its release for a good one. If that release damages the
 rows and crashes, the next update must not make it the point to which a rollback returns. The reverse mistake costs
 rows too: a release that has worked for weeks and crashes today must stay that point, or a rollback with the data gives
-up those weeks. So a release counts as failed only on the evidence that a pod of it has done nothing but fail.
+up those weeks. So a release counts as failed only on the evidence that a pod of it has done nothing but fail, that
+none of its other pods serves, and that its owner replaces it soon.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ _START_PATIENCE = timedelta(seconds=90)
 _MIN_GOOD_RUN = timedelta(seconds=5)
 # A pod that was created later than this after the deploy has replaced another, which may have worked.
 _ROLLOUT_TIME = timedelta(hours=1)
+# An owner who leaves a release in place for longer lives with its crashing service, and the others go on writing rows.
+_REPAIR_TIME = timedelta(days=1)
 
 
 def applied_unseen_at(history: History, journal: Journal) -> datetime | None:
@@ -38,21 +41,27 @@ def applied_unseen_at(history: History, journal: Journal) -> datetime | None:
 
 
 def has_never_worked(history: History, pods: Sequence[Pod], applied_at: datetime, now: datetime) -> bool:
-    """Return whether a pod of a service that the current release has changed has only failed since it was applied."""
+    """Return whether a service that the current release has changed has only failed, and no other such one serves."""
     earlier = {each["metadata"]["name"]: each["spec"]["template"] for each in history.previous.workloads}
     changed = {
         each["metadata"]["name"]
         for each in history.current.workloads
         if each["spec"]["template"] != earlier.get(each["metadata"]["name"])
     }
-    for pod in pods:
-        created = pod.metadata.creation_timestamp
-        if pod.metadata.labels.get(naming.SERVICE) not in changed or pod.deleting or created is None:
+    own = [pod for pod in pods if pod.metadata.labels.get(naming.SERVICE) in changed and not pod.deleting]
+    failed = set()
+    for pod in own:
+        if (created := pod.metadata.creation_timestamp) is None or abs(created - applied_at) >= _ROLLOUT_TIME:
             continue
-        is_evidence = abs(created - applied_at) < _ROLLOUT_TIME and not _has_successor(pod, created, pods)
-        if is_evidence and _has_only_failed(pod, created, now):
-            return True
-    return False
+        if not _has_successor(pod, created, pods) and _has_only_failed(pod, created, now):
+            failed.add(pod.metadata.labels[naming.SERVICE])
+    # The old pod of a failed service may still be ready, and so may a crashing one for a moment.
+    serving = {pod.metadata.labels[naming.SERVICE] for pod in own if _is_ready(pod)} - failed
+    return bool(failed) and not serving and now - applied_at < _REPAIR_TIME
+
+
+def _is_ready(pod: Pod) -> bool:
+    return any(each.type == "Ready" and each.status == "True" for each in pod.status.conditions)
 
 
 def _has_successor(pod: Pod, created: datetime, pods: Sequence[Pod]) -> bool:

@@ -11,7 +11,7 @@ from kybern.admin.compose.cluster.releases import has_never_worked
 from kybern.api.types import Pod
 
 APPLIED = datetime(2027, 1, 1, tzinfo=UTC)
-DAY = 86_400
+DAY, NIGHT = 86_400, 43_200
 
 
 def at(seconds):
@@ -19,7 +19,7 @@ def at(seconds):
 
 
 def entry(web_image):
-    images = {"web": web_image, "db": "db"}
+    images = {"web": web_image, "worker": web_image, "db": "db"}
     return SimpleNamespace(workloads=[{"metadata": {"name": n}, "spec": {"template": i}} for n, i in images.items()])
 
 
@@ -41,12 +41,13 @@ def pod(service="web", created=0, crashed=None, restarts=0, running_since=None, 
     ("its_pod", "now", "has_failed"),
     [
         pytest.param(pod(crashed=20, restarts=2), 30, True, id="crashes from the start"),
-        pytest.param(pod(crashed=DAY, restarts=280), DAY + 10, True, id="has crashed all day"),
+        pytest.param(pod(crashed=NIGHT, restarts=140), NIGHT + 10, True, id="has crashed all night"),
+        pytest.param(pod(crashed=7 * DAY, restarts=2000), 7 * DAY + 10, False, id="was left in place for a week"),
         pytest.param(pod(running_since=1, unready_since=0), 120, True, id="never gets ready"),
         pytest.param(pod(running_since=1, unready_since=0), 30, False, id="is still starting"),
         pytest.param(pod(crashed=20, restarts=2, running_since=40), 100, False, id="waited for its database"),
-        pytest.param(pod(crashed=DAY, restarts=3, unready_since=DAY - 30), DAY + 10, False, id="worked for a day"),
-        pytest.param(pod(created=DAY, crashed=DAY + 5), DAY + 10, False, id="replaces a pod that may have worked"),
+        pytest.param(pod(crashed=NIGHT, restarts=3, unready_since=NIGHT - 30), NIGHT + 10, False, id="has worked"),
+        pytest.param(pod(created=NIGHT, crashed=NIGHT + 5), NIGHT + 10, False, id="replaces another pod"),
         pytest.param(pod("db", crashed=20, restarts=2), 30, False, id="is no part of the release"),
     ],
 )
@@ -61,4 +62,12 @@ def test_the_verdict(its_pod, now, has_failed):
 )
 def test_the_last_attempt_of_a_task_decides(second, has_failed):
     history = SimpleNamespace(previous=entry("web:1"), current=entry("web:2"))
-    assert has_never_worked(history, [pod(crashed=3, phase="Failed"), second], APPLIED, at(30 * DAY)) == has_failed
+    assert has_never_worked(history, [pod(crashed=3, phase="Failed"), second], APPLIED, at(NIGHT)) == has_failed
+
+
+@pytest.mark.parametrize(("service", "has_failed"), [("worker", False), ("db", True)])
+def test_a_release_of_which_another_service_serves_has_rows_worth_keeping(service, has_failed):
+    history = SimpleNamespace(previous=entry("web:1"), current=entry("web:2"))
+    ready = {"conditions": [{"type": "Ready", "status": "True"}]}
+    serving = msgspec.convert({"metadata": {"name": "a", "labels": {naming.SERVICE: service}}, "status": ready}, Pod)
+    assert has_never_worked(history, [pod(crashed=20, restarts=2), serving], APPLIED, at(30)) == has_failed

@@ -29,14 +29,21 @@ async def for_claim(
         if (user := await inspection.user_of(client, workload, container)) is None:
             text = f"no node tells which user {container['name']} runs as, so it may be unable to use {source}"
             report(warning(f"{text}. The copy belongs to the user {status.st_uid} unless `user:` has a number"))
-        elif user:
+        elif user or not _may_override_modes(container):
             (writers if writes else readers).append(user)
-    # Root needs no ownership. An image that starts as root usually takes its folders for another user by itself.
+    # An unrestricted root needs no ownership. Its image usually takes the folders for another user by itself.
     if not (users := list(dict.fromkeys((*writers, *readers)))):
         return None
     if len(users) > 1:
         report(warning(f"the user {users[0]} gets the private files of {source}, so {users[1]} cannot use those"))
     return Handover(status.st_uid, users[0], is_shared=len(set(writers)) > 1)
+
+
+def _may_override_modes(container: Document) -> bool:
+    """Whether root in a container may write to other users' files. After `cap_drop: [ALL]`, it may not."""
+    capabilities = container.get("securityContext", {}).get("capabilities", {})
+    needed = {"ALL", "DAC_OVERRIDE"}
+    return needed.isdisjoint(capabilities.get("drop", ())) or not needed.isdisjoint(capabilities.get("add", ()))
 
 
 def _mounts_of(converted: ConvertedProject, claim: str) -> Iterator[tuple[Document, Document, bool]]:

@@ -66,6 +66,24 @@ class Cluster:
 
 
 @pytest.mark.parametrize(
+    ("keys", "owner"),
+    [
+        ("", None),
+        ("cap_drop: [ALL]", 0),
+        ("cap_drop: [ALL], cap_add: [DAC_OVERRIDE]", None),
+        ("cap_drop: [KILL]", None),
+    ],
+)
+async def test_root_gets_the_files_only_if_it_cannot_override_their_modes(tmp_path, monkeypatch, keys, owner):
+    monkeypatch.setattr(handover, "is_from_a_mac", lambda _: True)
+    (folder := tmp_path / "data").mkdir()
+    project = converted(tmp_path, f"services: {{app: {{image: a, user: '0:0', volumes: ['./data:/data'], {keys}}}}}")
+    client: Any = Cluster()
+    found = await handover.for_claim(client, project, "folder-data", folder, print)
+    assert (found.new if found else None) == owner
+
+
+@pytest.mark.parametrize(
     ("is_mac", "user", "owner"), [(True, 4321, 4321), (True, 0, None), (True, None, None), (False, 4321, None)]
 )
 async def test_an_empty_folder_and_its_later_files_go_to_the_services_user(tmp_path, monkeypatch, is_mac, user, owner):

@@ -135,7 +135,9 @@ async def stay(
                 async with asyncio.timeout(_POLL_INTERVAL):
                     await interrupted.wait()
             try:
-                code = ending.exit_code(await containers.containers(client))
+                code = ending.exit_code(found := await containers.containers(client))
+                for cause in ending.causes(found):
+                    output.line(f"{cause.service} exited with code {cause.exit_code}")
             except StatusError as error:
                 # The logs say so when a master is away, and wait for it too.
                 if error.code < 500:

@@ -34,10 +34,7 @@ class Ending:
 
     def exit_code(self, found: Sequence[Container]) -> int | None:
         """The command's exit code, or None while it goes on. Pure."""
-        labels = set(map(naming.label, filter(None, (*(self.named or self.services), self.exit_code_from))))
-        own = [each for each in found if each.service in labels and not each.one_off]
-        ended = [each for each in own if each.created_at and _ends(each) > self.before.get(_key(each), 0)]
-        causes = [each for each in ended if self.on_exit or (self.on_failure and each.exit_code)]
+        own, causes = self._watched(found), self.causes(found)
         if not causes and any(each.state != "exited" for each in own):
             return None
         if self.exit_code_from:
@@ -45,6 +42,16 @@ class Ending:
             chosen = [each for each in own if each.service == label and each.created_at and _ends(each)]
             return chosen[0].exit_code if chosen else _TERMINATED
         return causes[0].exit_code if causes else 0
+
+    def causes(self, found: Sequence[Container]) -> list[Container]:
+        """The containers whose end makes the command stop the others. Pure."""
+        own = self._watched(found)
+        ended = [each for each in own if each.created_at and _ends(each) > self.before.get(_key(each), 0)]
+        return [each for each in ended if self.on_exit or (self.on_failure and each.exit_code)]
+
+    def _watched(self, found: Sequence[Container]) -> list[Container]:
+        labels = set(map(naming.label, filter(None, (*(self.named or self.services), self.exit_code_from))))
+        return [each for each in found if each.service in labels and not each.one_off]
 
     def aborts(self, code: int) -> bool:
         """Whether the services that still run are stopped when the command ends by itself with this code. Pure."""

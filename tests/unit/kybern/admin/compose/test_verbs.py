@@ -156,6 +156,7 @@ def test_an_attached_up_ends_with_the_code_of_a_container_that_has_ended_since()
     ending = Ending(["db", "tests"], on_exit=True, before={("db-0", "db", "t"): 1})
     assert ending.exit_code([db]) is None
     assert ending.exit_code([db, tests]) == 3
+    assert ending.causes([db, tests]) == [tests]
     assert Ending(["db", "tests"]).exit_code([db, tests]) is None
 
 

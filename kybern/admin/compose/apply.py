@@ -151,7 +151,8 @@ async def _plan(session: Session, preparer: Preparer, draft: Draft) -> tuple[Goa
 
 async def _observe(session: Session, preparer: Preparer, goal: Goal) -> Observed:
     seen = await observe(session.client, goal)
-    return replace(seen, notes=[*seen.notes, *await about_nodes(preparer.inspector, goal)])
+    of_nodes = [*await about_nodes(preparer.inspector, goal), *preparer.about_absent_platforms(goal)]
+    return replace(seen, notes=[*seen.notes, *of_nodes])
 
 
 async def _create_namespace(session: Session, converted: ConvertedProject) -> None:

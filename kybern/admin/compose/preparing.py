@@ -99,6 +99,12 @@ class Preparer:
         builds = platforms.builds_for(converted, self.inspector.processors)
         return await asyncio.to_thread(building.build_images, builds, self._session.line)
 
+    def about_absent_platforms(self, goal: Goal) -> list[Note]:
+        """Which services ask for an architecture that no node has. No node could inspect their images either."""
+        started = [each.document for each in goal.converted.workloads if goal.scope.covers(each.document)]
+        nodes = self.inspector.processors.nodes
+        return list(platforms.without_nodes(started, goal.state.workloads, nodes, force=self._options.force))
+
     def about_platforms(self, goal: Goal) -> list[Note]:
         """Which of the goal's images their nodes cannot run. Only after `find_images` is that known of all."""
         started = [each.document for each in goal.converted.workloads if goal.scope.covers(each.document)]
@@ -116,7 +122,9 @@ class Preparer:
             await self.pull(draft, ("Always",))
         if (claims := [copy.claim for copy in copies if copy.is_data]) and building.has_docker():
             known = {*pins.recorded, *(image.partition("@")[0] for image in pins.named.values())}
-            tags = {s: tag for s, tag in registry_images.tags_of(draft.converted).items() if tag not in known}
+            # An image that the user has pushed under that name takes precedence over Docker's.
+            pulled = registry_images.tags_of(pinning.pinned(draft.converted, draft.digests))
+            tags = {service: tag for service, tag in pulled.items() if tag not in known}
             for image in await docker_images.of_copied_data(draft.converted, tags, claims):
                 await self._keep_local_image(draft, image)
         await self._inspect(draft)

@@ -37,6 +37,17 @@ def nodes_report(shop: Shop, platform: str, node: str = "amd64", **more: Any) ->
     shop.world.agents.inspection["message"] = json.dumps({"platform": platform, "node": node, **more})
 
 
+def have_data_in_docker(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fill(*_arguments: object) -> list[str]:
+        return []
+
+    monkeypatch.setattr(building, "has_docker", lambda: True)
+    monkeypatch.setattr("kybern.admin.compose.applying.copying.fill", fill)
+    monkeypatch.setattr("kybern.admin.compose.storage.local_docker.containers", list)
+    (shop.folder / "data").mkdir()
+    (shop.folder / "data" / "rows").write_text("1")
+
+
 def hide_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     real = ObjectsClient.list
 
@@ -135,19 +146,12 @@ async def test_a_move_asks_a_node_when_the_registry_refuses_this_computer(
         shop.world.agents.inspection = answer
         return TWO
 
-    async def fill(*_arguments: object) -> list[str]:
-        return []
-
     answer = shop.world.agents.inspection
     if not node_pulls:
         shop.world.agents.inspection = {"reason": "ErrImagePull", "message": "too many requests"}
-    monkeypatch.setattr(building, "has_docker", lambda: True)
     monkeypatch.setattr(building.Uploads, "add", add)
     monkeypatch.setattr(docker_images, "of_copied_data", of_copied_data)
-    monkeypatch.setattr("kybern.admin.compose.applying.copying.fill", fill)
-    monkeypatch.setattr("kybern.admin.compose.storage.local_docker.containers", list)
-    (shop.folder / "data").mkdir()
-    (shop.folder / "data" / "rows").write_text("1")
+    have_data_in_docker(shop, monkeypatch)
     if image:
         await shop.apply("volumes: ['./data:/data']")
         assert shop.read(STATEFUL_SETS, "db")["spec"]["template"]["spec"]["containers"][0]["image"] == image
@@ -156,3 +160,26 @@ async def test_a_move_asks_a_node_when_the_registry_refuses_this_computer(
         with pytest.raises(UserError, match=r"nothing was changed: .* HTTP 429"):
             await shop.apply("volumes: ['./data:/data']")
     assert len(uploads) == (":moved" in image)
+
+
+async def test_a_platform_that_no_node_has_stops_the_apply_at_once(shop: Shop) -> None:
+    with pytest.raises(UserError, match="it asks for arm64, and the nodes are amd64"):
+        await shop.apply("platform: linux/arm64", options=up_options(timeout=5))
+    assert not shop.has(resources.NAMESPACES, "shop")
+
+
+async def test_a_move_sends_no_image_whose_name_was_pushed(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    asked = []
+
+    async def pushed_images(_client: object) -> list[ListedImage]:
+        return [ListedImage("a:latest", ONE, 1, ["linux/amd64"], 1, datetime.now(UTC), "")]
+
+    async def of_copied_data(_converted: object, tags: dict[str, str], _claims: object) -> list[LocalImage]:
+        asked.append(tags)
+        return []
+
+    monkeypatch.setattr(pinning, "pushed_images", pushed_images)
+    monkeypatch.setattr(docker_images, "of_copied_data", of_copied_data)
+    have_data_in_docker(shop, monkeypatch)
+    await shop.apply("volumes: ['./data:/data']")
+    assert asked == [{}]

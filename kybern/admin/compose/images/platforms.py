@@ -103,6 +103,21 @@ def _images_and_architectures(workloads: Sequence[Document]) -> dict[str, tuple[
     }
 
 
+def without_nodes(
+    workloads: Sequence[Document], present: Sequence[Document], nodes: Sequence[Node], *, force: bool
+) -> Iterator[Note]:
+    """A blocker for each changed service whose `platform:` no node has. Its new pod would stay pending for ever."""
+    available, changed = architectures_of(nodes), changed_services(workloads, present)
+    for service, (_, _, wanted) in _images_and_architectures(workloads).items():
+        if service in changed and wanted and available and wanted not in available:
+            text = f"it asks for {wanted}, and the nodes are {', '.join(available)}"
+            if force:
+                yield Note(service, "platform", text, Weight.DATA)
+            else:
+                way_out = "Remove `platform:`, or add such a node; --force-conflicts skips this check"
+                yield Note(service, "platform", f"{text}. {way_out}", Weight.BLOCKS)
+
+
 def notes(
     workloads: Sequence[Document],
     present: Sequence[Document],

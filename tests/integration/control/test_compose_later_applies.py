@@ -9,9 +9,11 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES
 from kybern.admin.compose.cluster.status import project_status
 from kybern.admin.compose.images import pinning
+from kybern.admin.compose.service import networks
 from kybern.api import resources
 from kybern.errors import UserError
 from kybern.explain.model import State
@@ -94,3 +96,19 @@ async def test_status_shows_every_way_in_and_the_services_that_an_apply_did_not_
     assert (web.service, web.state) == ("web", State.WAITING)
     two_hosts = msgspec.structs.replace(db, hosts=["a.example.org", "b.example.org"])
     assert two_hosts.ways_in == "a.example.org, b.example.org, 127.0.0.1:81:80 and 82:80"
+
+
+async def test_pods_from_before_a_network_policy_join_it_together(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    def has_joined() -> bool:
+        labels = shop.read(resources.DEPLOYMENTS, "web")["spec"]["template"]["metadata"]["labels"]
+        return f"{naming.NETWORK}default" in labels
+
+    port, web = "ports: ['127.0.0.1:5432:5432']", "  web: {image: a}"
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(networks, "policies", lambda *_: ())
+        await shop.apply(port, web)
+    await shop.apply(port, web)
+    assert not has_joined()
+
+    await shop.apply(f"{port}, command: [newer]", web)
+    assert has_joined()

@@ -104,9 +104,10 @@ async def test_a_run_leaves_the_policy_of_a_network_alone(shop, rest):
 
 
 async def test_a_run_does_not_claim_to_open_what_it_leaves_alone(shop):
-    await shop.apply("expose: [80]", name="web")
+    await shop.apply("environment: {PASSWORD: a}", name="web")
 
-    await shop.apply("ports: [{target: 80, published: 8080, mode: host}]", "", up_options(**RUN_WEB), "web")
+    port = "ports: [{target: 80, published: 8080, mode: host}]"
+    await shop.apply(f"environment: {{PASSWORD: b}}, {port}", "", up_options(**RUN_WEB), "web")
 
     assert "open to" not in shop.said
 

@@ -109,7 +109,25 @@ def find(
                 found[name] = document
         elif _runs_as_asked(project, workload, present, converted.shared, state):
             found[name] = keeping.last_applied(state, present)
-    return found
+    return _without_cut_off(found, converted)
+
+
+def _without_cut_off(found: dict[ObjectName, Document], converted: ConvertedProject) -> dict[ObjectName, Document]:
+    """Pods that lack the labels of their networks stay only until another service gets such a label.
+
+    An earlier release may have made no policies for the project, as 0.5.0 for a copy. A policy admits only pods with
+    its label, so the first update of a database would otherwise shut out the old pods of its clients.
+    """
+    asked = {name_of(each.document): each.document for each in converted.workloads}
+    lacking = {name: _networks(asked[name]) - _networks(old) for name, old in found.items()}
+    in_use = {label for each in (asked | found).values() for label in _networks(each)}
+    if all(map(in_use.isdisjoint, lacking.values())):
+        return found
+    return {name: old for name, old in found.items() if not lacking[name]}
+
+
+def _networks(workload: Document) -> set[str]:
+    return {key for key in workload["spec"]["template"]["metadata"].get("labels", ()) if key.startswith(naming.NETWORK)}
 
 
 def _contents(workload: Document) -> Any:

@@ -115,8 +115,10 @@ def find(
 def _without_cut_off(found: dict[ObjectName, Document], converted: ConvertedProject) -> dict[ObjectName, Document]:
     """Pods that lack the labels of their networks stay only until another service gets such a label.
 
-    An earlier release may have made no policies for the project, as 0.5.0 for a copy. A policy admits only pods with
-    its label, so the first update of a database would otherwise shut out the old pods of its clients.
+    Legacy (0.5.0): it made no policies for a copy with a port on 127.0.0.1.
+
+    A policy admits only pods with its label, so the first update of a database would otherwise shut out the old pods
+    of its clients.
     """
     asked = {name_of(each.document): each.document for each in converted.workloads}
     lacking = {name: _networks(asked[name]) - _networks(old) for name, old in found.items()}

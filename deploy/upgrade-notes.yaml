@@ -23,6 +23,16 @@ before-0.6:
     do: apply the earlier file instead
     else: they [stay closed](compose-networks.md#restrictions-stay-until-you-remove-them)
     ask: [compose]
+  - id: compose-variables-after-down
+    if: a script that brings a project up after `down`, or copies it, without a variable that its services last had
+    do: set that variable, be it to nothing
+    else: the apply stops, as it does for a running service
+    ask: [compose]
+  - id: restore-withholds-side-effects
+    if: a script that restores a namespace which is in use, and expects ports or Ingresses of running services back
+    do: name those objects with `--only`
+    else: they [stay away](backups.md#restoring-a-namespace), with a warning
+    ask: [backups]
   - id: compose-images-of-another-architecture
     if: Compose images for another architecture than their nodes have, and no emulator there
     do: build them for the nodes

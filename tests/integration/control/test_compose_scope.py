@@ -169,3 +169,12 @@ async def test_the_service_whose_exit_code_is_awaited_runs_once_for_each_command
     await apply(shop, project, rerun=["tests"])
 
     assert shop.read(JOBS, "tests")["metadata"]["uid"] != job["metadata"]["uid"]
+
+
+async def test_awaiting_an_exit_code_leaves_a_setup_task_of_that_service_a_job(shop):
+    await shop.apply("restart: always", "  seed: {image: b, command: seed, depends_on: [db]}", up_options(dry_run=True))
+    project = exit_code.make_job(load(LoadOptions([shop.folder / "compose.yaml"], name="shop")), "db")
+
+    converted = await apply(shop, project, dry_run=True)
+
+    assert [each.document["kind"] for each in converted.workloads] == ["Job", "Job"]

@@ -18,6 +18,8 @@ def make_job(project: Project, name: str) -> Project:
     in_its_pod = [other for other in project.services if network_owner(project, other) == network_owner(project, name)]
     if len(in_its_pod) > 1 or not isinstance(deploy, dict) or str(deploy.get("mode")).startswith("global"):
         return project
-    deploy = {key: value for key, value in deploy.items() if key not in ("restart_policy", "update_config")}
-    service = {**project.services[name], "restart": "no", "deploy": {**deploy, "mode": "replicated-job"}}
+    deploy = {key: value for key, value in deploy.items() if key != "update_config"}
+    # `restart` stays, because it tells which of the service's dependents are setup tasks. The policy takes precedence.
+    deploy |= {"mode": "replicated-job", "restart_policy": {"condition": "none"}}
+    service = {**project.services[name], "deploy": deploy}
     return replace(project, services={**project.services, name: service})

@@ -2,6 +2,7 @@
 
 import base64
 import json
+from typing import Any
 
 import pytest
 
@@ -15,9 +16,9 @@ from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import DEPLOYMENTS, SECRETS
 from tests.integration.control.compose_shop import open_shop, up_options
 
-RUN_WEB = {"services": ["web"], "idle": ["web"]}
-RUN_TOOL = {"services": ["tool"], "idle": ["tool"]}
-UP_DB = {"services": ["db"]}
+RUN_WEB: dict[str, Any] = {"services": ["web"], "idle": ["web"]}
+RUN_TOOL: dict[str, Any] = {"services": ["tool"], "idle": ["tool"]}
+UP_DB: dict[str, Any] = {"services": ["db"]}
 
 
 @pytest.fixture

@@ -54,7 +54,7 @@ class File:
             services["front"] = {"image": "front:1", "expose": [80], "depends_on": ["web"], "x-kybern": {}}
         if self.hosts:
             services["front" if self.has_front else "web"]["x-kybern"]["https"] = self._sites()
-        volumes = {name: {} for name, is_used in (("rows", self.db), ("uploads", self.has_uploads)) if is_used}
+        volumes = {name: None for name, is_used in (("rows", self.db), ("uploads", self.has_uploads)) if is_used}
         document = {"name": "shop", "services": services, "volumes": volumes, "secrets": {"users": {"file": "users"}}}
         (folder / "compose.yaml").write_text(json.dumps(document))
 

@@ -70,6 +70,7 @@ class Team(Tenants):
         # By namespace and role, the access and the passwords that a service had when it last existed.
         self._known = dict[tuple[str, str], tuple[set[Access], set[str]]]()
         self._pinned = ""
+        self._was_damaged, self._is_plain = False, True
         # The rows from before the last release that followed a working one, while it is certain which release that is.
         self._safe_rows: set[str] | None = None
         self.violations, self.done = list[str](), Counter[str]()
@@ -133,8 +134,9 @@ class Team(Tenants):
             known = self._known.get((namespace, role)) or self._known.get((parent, role))
             # A copy may have the hosts that its owner gives it, with all restrictions of the original.
             known = self._known.get((parent, role), known) if namespace == STAGING else known
-            for gained in sorted(own - known[0], key=lambda each: (each.who != "a stranger", each)) if known else ():
-                if why := _why_wrong(gained, applied, known[1], outcome):
+            had, had_password = known or (own, set())
+            for gained in sorted(own - had, key=lambda each: (each.who != "a stranger", each)):
+                if why := _why_wrong(gained, applied, had_password, outcome):
                     self._violate("access", operation, f"{gained.who} gets {gained.page} of {role}{why}")
                     break
             self._known[namespace, role] = own, {page for each, page in passwords if each == role}
@@ -201,7 +203,6 @@ class Team(Tenants):
 
     async def begin(self):
         self._client.put(resources.NAMESPACES, {"metadata": {"name": "kube-system"}})
-        self._was_damaged, self._is_plain = False, True
         outcome = await self._type("up --wait", may_be_killed=False)
         self._check("the first up", outcome, applied=self._file)
         await self.back_up()

@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
+from typing import Any
 
 import msgspec
 import pytest
@@ -21,6 +22,9 @@ def at(seconds):
 def entry(web_image):
     images = {"web": web_image, "worker": web_image, "db": "db"}
     return SimpleNamespace(workloads=[{"metadata": {"name": n}, "spec": {"template": i}} for n, i in images.items()])
+
+
+HISTORY: Any = SimpleNamespace(previous=entry("web:1"), current=entry("web:2"))
 
 
 def pod(service="web", created=0, crashed=None, restarts=0, running_since=None, unready_since=None, phase="Running"):
@@ -52,8 +56,7 @@ def pod(service="web", created=0, crashed=None, restarts=0, running_since=None, 
     ],
 )
 def test_the_verdict(its_pod, now, has_failed):
-    history = SimpleNamespace(previous=entry("web:1"), current=entry("web:2"))
-    assert has_never_worked(history, [its_pod], APPLIED, at(now)) == has_failed
+    assert has_never_worked(HISTORY, [its_pod], APPLIED, at(now)) == has_failed
 
 
 @pytest.mark.parametrize(
@@ -61,13 +64,11 @@ def test_the_verdict(its_pod, now, has_failed):
     [(pod(created=15, phase="Succeeded"), False), (pod(created=15, crashed=18, phase="Failed"), True)],
 )
 def test_the_last_attempt_of_a_task_decides(second, has_failed):
-    history = SimpleNamespace(previous=entry("web:1"), current=entry("web:2"))
-    assert has_never_worked(history, [pod(crashed=3, phase="Failed"), second], APPLIED, at(NIGHT)) == has_failed
+    assert has_never_worked(HISTORY, [pod(crashed=3, phase="Failed"), second], APPLIED, at(NIGHT)) == has_failed
 
 
 @pytest.mark.parametrize(("service", "has_failed"), [("worker", False), ("db", True)])
 def test_a_release_of_which_another_service_serves_has_rows_worth_keeping(service, has_failed):
-    history = SimpleNamespace(previous=entry("web:1"), current=entry("web:2"))
     ready = {"conditions": [{"type": "Ready", "status": "True"}]}
     serving = msgspec.convert({"metadata": {"name": "a", "labels": {naming.SERVICE: service}}, "status": ready}, Pod)
-    assert has_never_worked(history, [pod(crashed=20, restarts=2), serving], APPLIED, at(30)) == has_failed
+    assert has_never_worked(HISTORY, [pod(crashed=20, restarts=2), serving], APPLIED, at(30)) == has_failed

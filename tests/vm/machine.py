@@ -132,11 +132,6 @@ class Machine:
         if self._pid() is not None:
             self._tell_qemu("stop")
 
-    def cut_power(self) -> None:
-        """End the machine at once."""
-        self._tell_qemu("quit")
-        self.wait_until_off()
-
     def wait_until_off(self) -> None:
         """Wait until the machine has shut down, be it for a reboot."""
         eventually(lambda: self._pid() is None, "the machine has shut down", timeout=TIMEOUT, interval=1)

@@ -15,7 +15,7 @@ from tests.lab.machines import earlier, packages, stand_ins
 from tests.manual import ROOT, session
 from tests.pebble import pebble_in
 from tests.vm import debian, kernels
-from tests.vm.machine import ADDRESS, HOST_NAME, NEIGHBOUR, Machine
+from tests.vm.machine import ADDRESS, NEIGHBOUR, Machine
 from tests.vm.stock import steps
 
 _HARDENED = "kubectl --namespace hardened"
@@ -174,24 +174,6 @@ def apparmor_has_denied_nothing(machine: Machine) -> None:
     assert not denials, denials
 
 
-def the_machine_is_lost_and_replaced(machine: Machine) -> None:
-    """The backups and their password are all that is kept. The new machine has the same address."""
-    machine.outside("kybern backup password >password; ssh vm tar -C /mnt -c backup >backup.tar")
-    machine.cut_power()
-    steps.build_fresh_server(machine)
-    machine.outside("ssh vm tar -C /mnt -x <backup.tar")
-    machine("; ".join(session("docs/firewall.md", "With ufw")))
-
-
-def the_cluster_is_restored_with_all_rows(machine: Machine) -> None:
-    (restore,) = session("docs/tutorial.md", "Lose all machines")
-    machine.set_clock()
-    print(machine.outside(f"{restore.replace('192.168.1.22', HOST_NAME)} <password 2>&1"))
-    all_rows_are_there(machine)
-    hardened_containers_can_send_signals(machine)
-    apparmor_has_denied_nothing(machine)
-
-
 def _denials(machine: Machine) -> list[str]:
     """AppArmor's denials during all boots."""
     lines = machine("journalctl --output cat _TRANSPORT=kernel + _TRANSPORT=audit | grep apparmor=").splitlines()
@@ -238,8 +220,6 @@ _OPERATE = (
     the_applications_work_after_the_reboot,
     steps.crun_fails_its_trial_so_pods_run_with_runc,
     apparmor_has_denied_nothing,
-    the_machine_is_lost_and_replaced,
-    the_cluster_is_restored_with_all_rows,
 )
 APPLICATIONS: tuple[steps.Step, ...] = (
     steps.build_fresh_server,

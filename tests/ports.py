@@ -13,8 +13,8 @@ import threading
 from pathlib import Path
 
 HOST = "127.0.0.1"
-# Above well-known servers, below Kubernetes' node ports.
-_PORTS = range(10_000, 30_000)
+# Above well-known servers and the port 10250 of the agent, to which the Ingress proxy sends nothing; below node ports.
+_PORTS = range(10_300, 30_000)
 # A claim costs a descriptor until the process ends, and `select` fails for descriptors above 1023. So a process claims
 # this many ports at once.
 _BLOCK = 50

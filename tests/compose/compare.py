@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from kybern.admin.compose.converting import ConvertedProject, convert
+from kybern.admin.compose.convert.conversion import ConvertedProject, convert
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.document import Document
 from tests.compose import values
 from tests.compose.keys import Keys

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.api import quantity, wellknown
 from kybern.api.helpers.docker_network import HOST_GATEWAY_NAMES
 from kybern.api.helpers.pods import like_docker

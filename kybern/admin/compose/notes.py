@@ -11,8 +11,8 @@ import msgspec
 
 from kybern.admin import reporting
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.fields import Fields
-from kybern.admin.compose.project import did_you_mean
+from kybern.admin.compose.load.fields import Fields
+from kybern.admin.compose.load.project import did_you_mean
 from kybern.errors import UserError
 
 

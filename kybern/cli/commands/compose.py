@@ -216,10 +216,10 @@ def move_out(
     """
     selection = replace(selection_of(ctx, changes=True), profiles=["*"])
     project = selection.project()
-    from kybern.admin.compose.verbs import moving_out  # noqa: PLC0415 - slow
+    from kybern.admin.compose.verbs import move_out_command  # noqa: PLC0415 - slow
 
     selection.act(
-        project.name, lambda client, output: moving_out.move_out(client, project, output, set_aside=set_aside)
+        project.name, lambda client, output: move_out_command.move_out(client, project, output, set_aside=set_aside)
     )
 
 

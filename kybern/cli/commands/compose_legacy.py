@@ -97,9 +97,9 @@ def apply(
     """An earlier spelling of `kybern compose up -d`."""
     import_aiohttp()
     # Imported here because it takes half a second.
-    from kybern.admin.compose.apply import ApplyOptions  # noqa: PLC0415
-    from kybern.admin.compose.applying.claim_changes import Consent  # noqa: PLC0415
-    from kybern.admin.compose.drafting import renames  # noqa: PLC0415
+    from kybern.admin.compose.draft import renames  # noqa: PLC0415
+    from kybern.admin.compose.plan.guards.claim_changes import Consent  # noqa: PLC0415
+    from kybern.admin.compose.verbs.up import ApplyOptions  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415
 
     if diff and output != "table":

@@ -71,16 +71,18 @@ def exec_in_service(
     """
     selection = selection_of(ctx, changes=True)
     name, _ = selection.scope([service])
-    from kybern.admin.compose.verbs import executing  # noqa: PLC0415 - slow
+    from kybern.admin.compose.verbs import exec_command  # noqa: PLC0415 - slow
     from kybern.cli.util.local_streams import has_terminal, local_streams  # noqa: PLC0415
 
     if not (words := _command(command)):
         raise typer.BadParameter("name a command")
-    asked = executing.Exec(service, words, user, workdir, _variables(env or (), os.environ), index, detach)
+    asked = exec_command.Exec(service, words, user, workdir, _variables(env or (), os.environ), index, detach)
     with contextlib.ExitStack() as stack:
         terminal = has_terminal() and not (no_tty or detach)
         streams = local_streams(stack, interactive=interactive and not detach, terminal=terminal)
-        code = selection.act(name, lambda client, out: executing.execute(client, asked, streams, out), to_stderr=True)
+        code = selection.act(
+            name, lambda client, out: exec_command.execute(client, asked, streams, out), to_stderr=True
+        )
     raise typer.Exit(code)
 
 
@@ -137,10 +139,10 @@ def run_service(
     """
     selection = selection_of(ctx, changes=True)
     project = selection.project([service])
-    from kybern.admin.compose.apply import Applier, ApplyOptions  # noqa: PLC0415 - slow
-    from kybern.admin.compose.loader import shell_words  # noqa: PLC0415
-    from kybern.admin.compose.loader.interpolation import env_file  # noqa: PLC0415
-    from kybern.admin.compose.verbs import running  # noqa: PLC0415
+    from kybern.admin.compose.load import shell_words  # noqa: PLC0415
+    from kybern.admin.compose.load.interpolation import env_file  # noqa: PLC0415
+    from kybern.admin.compose.verbs import run_command  # noqa: PLC0415
+    from kybern.admin.compose.verbs.up import Applier, ApplyOptions  # noqa: PLC0415 - slow
     from kybern.cli.util.compose_project import user_errors  # noqa: PLC0415
     from kybern.cli.util.local_streams import has_terminal, local_streams  # noqa: PLC0415
 
@@ -151,7 +153,7 @@ def run_service(
         program = None if entrypoint is None else shell_words.split(entrypoint)[0]
     except ValueError as error:
         raise UserError(f"--entrypoint: {error}") from None
-    run = running.Run(
+    run = run_command.Run(
         service,
         _command(command or ()),
         program,
@@ -166,7 +168,7 @@ def run_service(
         serves,
         remove,
     )
-    running.check(run)
+    run_command.check(run)
     if detach and run.paths:
         raise UserError(
             "--volume with a path of this computer cannot be combined with --detach: nobody would copy it back"
@@ -186,9 +188,9 @@ def run_service(
         # A script that is terminated takes its command with it, as Ctrl-C does.
         for number in (signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, signal.raise_signal, signal.SIGINT)
-        steps = running.Steps(output, quiet=quiet)
+        steps = run_command.Steps(output, quiet=quiet)
         converted = await Applier(client, options, steps).apply(project, settings, selection.namespace)
-        return await running.run_once(client, converted, run, None if detach else streams, output)
+        return await run_command.run_once(client, converted, run, None if detach else streams, output)
 
     with contextlib.ExitStack() as stack:
         streams = local_streams(stack, interactive=interactive, terminal=has_terminal() and not no_tty)
@@ -216,10 +218,10 @@ def cp(
     The image needs `sh` and `tar`. If a service is not running, only its volumes can be reached.
     """
     selection = selection_of(ctx, changes=True)
-    from kybern.admin.compose.apply import Applier, ApplyOptions  # noqa: PLC0415 - slow
-    from kybern.admin.compose.verbs import running, transferring  # noqa: PLC0415
+    from kybern.admin.compose.verbs import cp_command, run_command  # noqa: PLC0415
+    from kybern.admin.compose.verbs.up import Applier, ApplyOptions  # noqa: PLC0415 - slow
 
-    asked = replace(transferring.Transfer.of(source, target), index=index, follow_link=follow_link, owners=archive)
+    asked = replace(cp_command.Transfer.of(source, target), index=index, follow_link=follow_link, owners=archive)
     name, scope = selection.scope([asked.service])
 
     async def work(client: ProjectClient, output: TerminalOutput) -> None:
@@ -228,12 +230,12 @@ def cp(
                 problem = f"the namespace {client.namespace} has no container of {asked.service}"
                 raise UserError(problem, "`kybern compose up --no-start` creates the volumes")
             options = ApplyOptions(services=scope.names, idle=scope.names, with_dependencies=False, like_up=True)
-            applier = Applier(client, options, running.Steps(output, quiet=False))
+            applier = Applier(client, options, run_command.Steps(output, quiet=False))
             converted = await applier.apply(scope.project, Choices().settings(scope.project), selection.namespace)
-            return running.workload_of(converted, asked.service)
+            return run_command.workload_of(converted, asked.service)
 
         standard = sys.stdin.buffer if asked.to_service else sys.stdout.buffer
-        await transferring.transfer(client, asked, standard, prepare, output)
+        await cp_command.transfer(client, asked, standard, prepare, output)
 
     selection.act(name, work, to_stderr=True)
 

@@ -150,11 +150,11 @@ def up(
     selection, names = selection_of(ctx), services or ()
     import_aiohttp()
     # Imported here because it takes half a second.
-    from kybern.admin.compose.apply import ApplyOptions, Recreate  # noqa: PLC0415
-    from kybern.admin.compose.applying.claim_changes import Consent  # noqa: PLC0415
     from kybern.admin.compose.cluster import parents  # noqa: PLC0415
-    from kybern.admin.compose.drafting import renames  # noqa: PLC0415
+    from kybern.admin.compose.draft import renames  # noqa: PLC0415
+    from kybern.admin.compose.plan.guards.claim_changes import Consent  # noqa: PLC0415
     from kybern.admin.compose.verbs import attached, exit_code, selecting  # noqa: PLC0415
+    from kybern.admin.compose.verbs.up import ApplyOptions, Recreate  # noqa: PLC0415
     from kybern.cli.util import compose_logs, compose_project  # noqa: PLC0415
 
     is_detached = detach or wait or atomic
@@ -261,9 +261,9 @@ def pull_images(
     """
     selection = selection_of(ctx, changes=True)
     project = selection.project(services or ())
-    from kybern.admin.compose.apply import Applier, ApplyOptions  # noqa: PLC0415 - slow
-    from kybern.admin.compose.service.build import may_be_published  # noqa: PLC0415
-    from kybern.admin.compose.verbs import running, selecting  # noqa: PLC0415
+    from kybern.admin.compose.convert.service.build import may_be_published  # noqa: PLC0415
+    from kybern.admin.compose.verbs import run_command, selecting  # noqa: PLC0415
+    from kybern.admin.compose.verbs.up import Applier, ApplyOptions  # noqa: PLC0415 - slow
 
     names = list(services or project.services)
     names = selecting.with_dependencies(project, names) if include_deps else names
@@ -278,7 +278,7 @@ def pull_images(
             can_build = group[0] in buildable
             settings = Choices(no_build=can_build).settings(project)
             options = ApplyOptions(services=group, like_up=True, with_registry_auth=with_registry_auth)
-            applier = Applier(client, options, running.Steps(output, quiet=quiet))
+            applier = Applier(client, options, run_command.Steps(output, quiet=quiet))
             try:
                 await applier.pull(project, settings, selection.namespace)
             except UserError as error:
@@ -303,14 +303,13 @@ def build(
     """
     selection = selection_of(ctx, changes=True)
     project = selection.project(services or ())
-    from kybern.admin.compose import building  # noqa: PLC0415 - slow
-    from kybern.admin.compose.apply import forget_pulled  # noqa: PLC0415
-    from kybern.admin.compose.converting import convert  # noqa: PLC0415
-    from kybern.admin.compose.images import platforms  # noqa: PLC0415
+    from kybern.admin.compose.convert.conversion import convert  # noqa: PLC0415
+    from kybern.admin.compose.convert.service.build import may_be_published  # noqa: PLC0415
+    from kybern.admin.compose.convert.service.pod_builder import ConvertOptions  # noqa: PLC0415
+    from kybern.admin.compose.images import docker_builds, platforms  # noqa: PLC0415 - slow
     from kybern.admin.compose.images.inspection import processors_of  # noqa: PLC0415
-    from kybern.admin.compose.service.build import may_be_published  # noqa: PLC0415
-    from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
     from kybern.admin.compose.verbs import selecting  # noqa: PLC0415
+    from kybern.admin.compose.verbs.up import forget_pulled  # noqa: PLC0415
     from kybern.cli.util.compose_project import user_errors  # noqa: PLC0415
 
     with user_errors():
@@ -325,7 +324,7 @@ def build(
     needed = selecting.reachable(services or builds, lambda name: builds[name].after if name in builds else ())
     flags = [flag for flag, is_given in (("--no-cache", no_cache), ("--pull", pull), ("--quiet", quiet)) if is_given]
     chosen = [replace(each, arguments=(*flags, *each.arguments)) for name, each in builds.items() if name in needed]
-    building.build_images(chosen, lambda line: None if quiet else typer.echo(line))
+    docker_builds.build_images(chosen, lambda line: None if quiet else typer.echo(line))
     definitions = (project.services[each.service] for each in chosen)
     if (
         tags := [str(each["image"]).strip() for each in definitions if may_be_published(each)]

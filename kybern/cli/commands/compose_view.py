@@ -138,7 +138,7 @@ def config(
     It needs no cluster. `kybern compose up -o yaml` prints the Kubernetes manifests.
     """
     if schema:
-        from kybern.admin.compose.schema import SCHEMA  # noqa: PLC0415
+        from kybern.admin.compose.load.schema import SCHEMA  # noqa: PLC0415
 
         _write(json.dumps(SCHEMA, indent=2) + "\n", output, quiet=quiet)
         return

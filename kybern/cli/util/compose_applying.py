@@ -15,9 +15,9 @@ from kybern.cli.util.compose_selection import (
 from kybern.errors import UserError
 
 if TYPE_CHECKING:
-    from kybern.admin.compose.apply import ApplyOptions
-    from kybern.admin.compose.project import Project
-    from kybern.admin.compose.service.pod_builder import ConvertOptions
+    from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+    from kybern.admin.compose.load.project import Project
+    from kybern.admin.compose.verbs.up import ApplyOptions
 
 OutputOption = Annotated[
     Literal["table", "yaml", "json"],
@@ -160,10 +160,10 @@ class Choices:
 
     def settings(self, project: Project, *, builds: bool = True) -> ConvertOptions:
         """The converter's options. Raises UserError."""
-        from kybern.admin.compose import building  # noqa: PLC0415 - slow
-        from kybern.admin.compose.https_choices import parse_flags  # noqa: PLC0415
-        from kybern.admin.compose.loader.short_syntax import absolute_path  # noqa: PLC0415
-        from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
+        from kybern.admin.compose.convert.https_choices import parse_flags  # noqa: PLC0415
+        from kybern.admin.compose.convert.service.pod_builder import ConvertOptions  # noqa: PLC0415
+        from kybern.admin.compose.images import docker_builds  # noqa: PLC0415 - slow
+        from kybern.admin.compose.load.short_syntax import absolute_path  # noqa: PLC0415
         from kybern.cli.util import compose_project  # noqa: PLC0415
 
         with compose_project.user_errors():
@@ -176,7 +176,7 @@ class Choices:
             volume_size=self.volume_size,
             skipped=frozenset(absolute_path(path, project.folder) for path in self.skip_mount),
             chosen=compose_project.mount_choices(self.mount, project.folder),
-            build=builds and not self.no_build and (building.has_docker() or not named),
+            build=builds and not self.no_build and (docker_builds.has_docker() or not named),
             prefers_pulled=not self.build,
         )
 
@@ -185,8 +185,8 @@ def apply_project(
     selection: Selection, project: Project, options: ApplyOptions, choices: Choices, *, all_notes: bool
 ) -> None:
     """Make the cluster run a project. Raises UserError."""
-    from kybern.admin.compose.apply import Applier  # noqa: PLC0415 - slow
     from kybern.admin.compose.cluster.objects import KINDS  # noqa: PLC0415
+    from kybern.admin.compose.verbs.up import Applier  # noqa: PLC0415 - slow
 
     settings = choices.settings(project)
     options = replace(options, all_notes=all_notes, choices=[*options.choices, *choices.words()])
@@ -215,7 +215,7 @@ def with_way_back(
 
 def roll_back(selection: Selection, options: ApplyOptions, choices: Choices, output: str, *, all_notes: bool) -> None:
     """Return to the previous apply. Raises UserError."""
-    from kybern.admin.compose.apply import Applier  # noqa: PLC0415 - slow
+    from kybern.admin.compose.verbs.up import Applier  # noqa: PLC0415 - slow
 
     if (
         output != "table"
@@ -231,14 +231,14 @@ def roll_back(selection: Selection, options: ApplyOptions, choices: Choices, out
 
 def print_manifests(selection: Selection, project: Project, options: ApplyOptions, choices: Choices, form: str) -> None:
     """Print what the project becomes, without asking the cluster. Raises UserError."""
-    from kybern.admin.compose import exporting  # noqa: PLC0415 - slow
+    from kybern.admin.compose.verbs import export  # noqa: PLC0415 - slow
     from kybern.cli.util import compose_project  # noqa: PLC0415
 
     settings = replace(choices.settings(project, builds=False), policy=options.policy)
     if options.renames:
         raise UserError("--rename needs what the cluster has, and manifests are printed without it", "leave out -o")
     with compose_project.user_errors(all_notes=True):
-        exported = exporting.export(
+        exported = export.export(
             project, settings, selection.namespace, strict=options.strict, with_data=options.with_data
         )
     typer.echo(compose_project.format_manifests(exported, "json" if form == "json" else "yaml"), nl=False)

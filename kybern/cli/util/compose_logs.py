@@ -12,8 +12,8 @@ from typing_extensions import override
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of, name_of
+from kybern.admin.compose.load.project import Project
 from kybern.admin.compose.notes import Output
-from kybern.admin.compose.project import Project
 from kybern.admin.compose.verbs import containers
 from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.scope import Scope

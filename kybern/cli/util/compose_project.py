@@ -16,10 +16,10 @@ import typer
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.cluster.rollout import RolloutError
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.loader.short_syntax import absolute_path
+from kybern.admin.compose.load.project import LoadOptions, Project, load, normal_name
+from kybern.admin.compose.load.short_syntax import absolute_path
 from kybern.admin.compose.mounted import EVERY_NODE, FOLLOW, Kind
 from kybern.admin.compose.notes import BlockedError, Note, Weight
-from kybern.admin.compose.project import LoadOptions, Project, load, normal_name
 from kybern.admin.reporting import Detail
 from kybern.api.errors import StatusError
 from kybern.api.syntax import names
@@ -31,7 +31,7 @@ from kybern.formats import manifest_yaml
 from kybern.formatting import count, printable, several
 
 if TYPE_CHECKING:
-    from kybern.admin.compose.converting import ConvertedProject
+    from kybern.admin.compose.convert.conversion import ConvertedProject
 
 T = TypeVar("T")
 

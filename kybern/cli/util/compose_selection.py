@@ -24,7 +24,7 @@ from kybern.formatting import command_line
 
 if TYPE_CHECKING:
     from kybern.admin.compose.cluster.objects import ProjectClient
-    from kybern.admin.compose.project import Project
+    from kybern.admin.compose.load.project import Project
     from kybern.admin.compose.verbs.scope import Scope
     from kybern.cli.util.compose_project import TerminalOutput
 
@@ -81,7 +81,7 @@ class Selection:
     def project(self, services: Sequence[str] = ()) -> Project:
         """The project, with the profiles of these services."""
         import_aiohttp()
-        from kybern.admin.compose.project import LoadOptions, nearest_folder  # noqa: PLC0415
+        from kybern.admin.compose.load.project import LoadOptions, nearest_folder  # noqa: PLC0415
         from kybern.admin.compose.verbs.selecting import load_with  # noqa: PLC0415
         from kybern.cli.util.compose_project import user_errors  # noqa: PLC0415
 
@@ -112,7 +112,7 @@ class Selection:
         return project_name(None, name), Scope(services or ())
 
     def _has_a_file(self) -> bool:
-        from kybern.admin.compose.project import LoadOptions, nearest_folder  # noqa: PLC0415
+        from kybern.admin.compose.load.project import LoadOptions, nearest_folder  # noqa: PLC0415
 
         return nearest_folder(self.directory or Path.cwd(), LoadOptions((), os.environ)) is not None
 

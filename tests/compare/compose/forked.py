@@ -14,9 +14,9 @@ from kybern.cli.main import main
 
 _PRELOADED = (
     __name__,
-    "kybern.admin.compose.apply",
-    "kybern.admin.compose.exporting",
-    "kybern.admin.compose.verbs.transferring",
+    "kybern.admin.compose.verbs.up",
+    "kybern.admin.compose.verbs.export",
+    "kybern.admin.compose.verbs.cp_command",
     "kybern.api.defaults",
     "kybern.api.validation",
     "kybern.cli.commands.compose",

@@ -12,14 +12,14 @@ from typing import Any, NoReturn
 import pytest
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import Note
 from kybern.admin.compose.policy import COMPOSE, OLDER
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.verbs.lifecycle import Lifecycle
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.api.errors import unavailable
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import JOBS

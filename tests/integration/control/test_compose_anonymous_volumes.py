@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.apply import Applier, ApplyOptions, Recreate
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES
+from kybern.admin.compose.convert.service import anonymous
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import BlockedError
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service import anonymous
-from kybern.admin.compose.service.pod_builder import ConvertOptions
-from kybern.admin.compose.verbs import running
+from kybern.admin.compose.verbs import run_command
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions, Recreate
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop
 
@@ -41,7 +41,7 @@ async def up_again(shop, options):
 
 async def claims_of_a_run(shop, service):
     converted = await up_again(shop, replace(UP, idle=[service]))
-    name, _ = await running.run_once(shop.client, converted, running.Run(service), None, shop)
+    name, _ = await run_command.run_once(shop.client, converted, run_command.Run(service), None, shop)
     places = locations_of({"spec": {"template": shop.read(RESOURCES["Pod"], name)}})[service]
     return {place.claim for place in places.values()}
 

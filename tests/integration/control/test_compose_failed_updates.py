@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from kybern import reasons
-from kybern.admin.compose.applying import observing
 from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
-from kybern.admin.compose.operations.objects import Apply
-from kybern.admin.compose.operations.pods import AwaitHealthy
+from kybern.admin.compose.execute.objects import Apply
+from kybern.admin.compose.execute.pods import AwaitHealthy
+from kybern.admin.compose.observe import observation
 from kybern.api.kinds.apps import DEPLOYMENTS
 from kybern.errors import UserError
 from kybern.findings import Finding, Next, Ref
@@ -19,7 +19,7 @@ LIMITS = "mem_limit: 1024m, cpus: 1.0"
 
 @pytest.fixture
 async def shop(tmp_path, monkeypatch):
-    monkeypatch.setattr(observing, "_PROBATION_SECONDS", 0)
+    monkeypatch.setattr(observation, "_PROBATION_SECONDS", 0)
     async with open_shop(tmp_path, monkeypatch) as opened:
         await opened.apply(f"command: [good], {LIMITS}")
         yield opened

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.https_choices import parse_flags
+from kybern.admin.compose.convert.https_choices import parse_flags
 from kybern.api import resources
 from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
 from kybern.api.kinds.networking import INGRESSES

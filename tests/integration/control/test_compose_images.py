@@ -11,8 +11,8 @@ import pytest
 
 from kybern.admin.compose import inspected, naming
 from kybern.admin.compose.cluster.objects import RESOURCES
+from kybern.admin.compose.convert.service import anonymous
 from kybern.admin.compose.notes import BlockedError
-from kybern.admin.compose.service import anonymous
 from kybern.api import resources
 from kybern.api.wellknown import COMPOSE_PULL_SECRET
 from kybern.errors import UserError

@@ -12,8 +12,8 @@ import pytest
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES
 from kybern.admin.compose.cluster.status import project_status
+from kybern.admin.compose.convert.service import networks
 from kybern.admin.compose.images import pinning
-from kybern.admin.compose.service import networks
 from kybern.api import resources
 from kybern.errors import UserError
 from kybern.explain.model import State

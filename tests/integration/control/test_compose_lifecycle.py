@@ -10,17 +10,17 @@ from unittest.mock import AsyncMock
 import pytest
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.apply import Applier
 from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
 from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.cluster.status import find_services
-from kybern.admin.compose.https_choices import HttpsChoices, Site
+from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
+from kybern.admin.compose.convert.service import one_off
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.notes import BlockedError
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service import one_off
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.compose.verbs.up import Applier
 from kybern.api.errors import forbidden
 from kybern.cli.util.compose_logs import ServicePrinter, stay
 from tests.integration.control.compose_shop import Shop, open_shop, up_options
@@ -142,7 +142,7 @@ async def test_down_with_volumes_spares_what_docker_spares(
     db = "volumes: ['own:/a', './data:/b', 'bound:/c', /d], expose: [80]"
     rest = "  tool: {image: c, volumes: ['dumps:/a', /b]%s}\n"
     rest += "volumes: {own: , dumps: , bound: {driver_opts: {type: none, o: bind, device: ./bound}}}"
-    monkeypatch.setattr("kybern.admin.compose.applying.copying.fill", AsyncMock(return_value=[]))
+    monkeypatch.setattr("kybern.admin.compose.observe.claim_sources.fill", AsyncMock(return_value=[]))
     options = up_options(services=["tool"], idle=["tool"])
     await shop.apply(db, rest % "", options)
     await shop.apply(db, rest % ", profiles: [tools]", https=HttpsChoices((Site("db", "shop.example"),)))

@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from kybern.admin import retrying
-from kybern.admin.compose.apply import Applier
 from kybern.admin.compose.cluster.lock import read_journal
 from kybern.admin.compose.cluster.objects import RESOURCES
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.compose.verbs.up import Applier
 from kybern.api import errors
 from kybern.api.helpers import deploys
 from kybern.api.resources import CONFIG_MAPS, DEPLOYMENTS, NAMESPACES

@@ -2,12 +2,12 @@
 
 import pytest
 
-from kybern.admin.compose.applying import moved_out
 from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.drafting.older_versions import extras_of
+from kybern.admin.compose.draft.older_versions import extras_of
+from kybern.admin.compose.execute.session import Session
 from kybern.admin.compose.mounted import RULES
-from kybern.admin.compose.session import Session
-from kybern.admin.compose.verbs import moving_out
+from kybern.admin.compose.plan.guards import moved_out
+from kybern.admin.compose.verbs import move_out_command
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.errors import UserError
@@ -62,7 +62,7 @@ async def test_a_claim_is_not_stale_once_its_service_runs_again(shop):
     await shop.apply("volumes: [/data]")
     await Lifecycle(shop.client, shop).stop(Scope())
     async with Session(shop.client, shop, Scope().command("move-out")) as session:
-        await moving_out._mark(session, shop.claims().values())
+        await move_out_command._mark(session, shop.claims().values())
     with pytest.raises(UserError, match="move-out"):
         await shop.apply("volumes: [/data]")
     await shop.client.api.patch(STATEFUL_SETS, "db", {"spec": {"replicas": 1}}, "shop")

@@ -10,7 +10,7 @@ import pytest
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.rollout import Rollout
-from kybern.admin.compose.operations.objects import Apply
+from kybern.admin.compose.execute.objects import Apply
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import JOBS

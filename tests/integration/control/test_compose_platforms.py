@@ -10,8 +10,7 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose import building
-from kybern.admin.compose.images import docker_images, pinning
+from kybern.admin.compose.images import docker_builds, docker_images, pinning
 from kybern.admin.compose.images.docker_images import LocalImage
 from kybern.api import resources
 from kybern.api.errors import forbidden
@@ -41,9 +40,9 @@ def have_data_in_docker(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     async def fill(*_arguments: object) -> list[str]:
         return []
 
-    monkeypatch.setattr(building, "has_docker", lambda: True)
-    monkeypatch.setattr("kybern.admin.compose.applying.copying.fill", fill)
-    monkeypatch.setattr("kybern.admin.compose.storage.local_docker.containers", list)
+    monkeypatch.setattr(docker_builds, "has_docker", lambda: True)
+    monkeypatch.setattr("kybern.admin.compose.observe.claim_sources.fill", fill)
+    monkeypatch.setattr("kybern.admin.compose.convert.storage.local_docker.containers", list)
     (shop.folder / "data").mkdir()
     (shop.folder / "data" / "rows").write_text("1")
 
@@ -122,8 +121,8 @@ async def test_a_build_is_for_the_nodes_also_if_the_master_differs(
     await shop.world.client.patch(resources.NODES, "n1", {"metadata": {"labels": {LABEL_ARCH: "riscv64"}}})
     if is_tenant:
         hide_nodes(monkeypatch)
-    monkeypatch.setattr(building, "build_images", build_images)
-    monkeypatch.setattr(building.Uploads, "add", add)
+    monkeypatch.setattr(docker_builds, "build_images", build_images)
+    monkeypatch.setattr(docker_builds.Uploads, "add", add)
     await shop.apply("build: .", build=True)
     assert (len(built), built[-1]) == (2 if is_tenant else 1, "riscv64")
     assert shop.read(resources.DEPLOYMENTS, "db")["spec"]["template"]["spec"]["containers"][0]["image"].endswith(TWO)
@@ -149,7 +148,7 @@ async def test_a_move_asks_a_node_when_the_registry_refuses_this_computer(
     answer = shop.world.agents.inspection
     if not node_pulls:
         shop.world.agents.inspection = {"reason": "ErrImagePull", "message": "too many requests"}
-    monkeypatch.setattr(building.Uploads, "add", add)
+    monkeypatch.setattr(docker_builds.Uploads, "add", add)
     monkeypatch.setattr(docker_images, "of_copied_data", of_copied_data)
     have_data_in_docker(shop, monkeypatch)
     if image:

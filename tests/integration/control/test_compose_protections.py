@@ -2,9 +2,9 @@
 
 import pytest
 
-from kybern.admin.compose.apply import ApplyOptions
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api.helpers.ingress_annotations import NGINX, RATE_LIMIT
 from kybern.api.kinds.networking import INGRESSES
 from kybern.errors import UserError

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.applying import copying
 from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.https_choices import HttpsChoices, Site
-from kybern.admin.compose.storage import local_docker
+from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
+from kybern.admin.compose.convert.storage import local_docker
+from kybern.admin.compose.observe import claim_sources
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.document import Document
@@ -53,8 +53,8 @@ async def test_what_was_copied_is_remembered_without_the_namespace(shop: Shop, m
         await client.apply(next(each for each in converted.shared if each["metadata"]["name"] == "data"), force=True)
         return []
 
-    monkeypatch.setattr(copying, "fill", fill)
-    monkeypatch.setattr(copying, "has_docker", lambda: True)
+    monkeypatch.setattr(claim_sources, "fill", fill)
+    monkeypatch.setattr(claim_sources, "has_docker", lambda: True)
     for name, answer in {"volume_names": {"shop_data"}, "volume_sizes": {}, "containers": []}.items():
         monkeypatch.setattr(local_docker, name, lambda answer=answer: answer)
     service = (f"{PROJECT[0]}, scale: 0", PROJECT[1])

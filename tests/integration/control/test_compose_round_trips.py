@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kybern.admin.compose.cluster import rollout
-from kybern.admin.compose.verbs import containers, executing
+from kybern.admin.compose.verbs import containers, exec_command
 from kybern.api.errors import StatusError
 from kybern.api.resources import DEPLOYMENTS
 from kybern.client.interface import PatchType
@@ -74,7 +74,7 @@ async def test_round_trips_do_not_grow_with_the_services(shop: Shop, services: i
     )
     edit = await cost_of(shop, shop.apply(db, rest.replace("scale: 0", "scale: 0, command: b", 1)))
     ps = await cost_of(shop, containers.overview(shop.client, explained=True))
-    choice = await cost_of(shop, executing.chosen(shop.client, "db", 0))
+    choice = await cost_of(shop, exec_command.chosen(shop.client, "db", 0))
     assert (unchanged.dry_runs, edit.dry_runs) == ([], ["deployments/web0", "pods"])
     assert (unchanged.chain, edit.chain, ps.chain, choice.chain) == (6, 13, 2, 1)
     assert [len(each.requests) for each in (unchanged, edit, ps, choice)] == [21, 29, 10 + services // MAX_NAMES, 1]
@@ -112,7 +112,7 @@ async def edit_by_hand(shop: Shop, **step: str) -> None:
 async def test_an_unchanged_up_still_waits_for_a_dependency_that_is_not_healthy(shop, monkeypatch) -> None:
     rest = others(3, "depends_on: {db: {condition: service_healthy}}")
     await shop.apply(CHECKED, rest)
-    monkeypatch.setattr("kybern.admin.compose.plans.objects.pending", lambda *_, **__: "is not healthy")
+    monkeypatch.setattr("kybern.admin.compose.plan.objects.pending", lambda *_, **__: "is not healthy")
     await shop.apply(CHECKED, rest, up_options(dry_run=True))
     assert shop.said.count("db would have to be healthy") == 1
 

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.apply import Applier
 from kybern.admin.compose.cluster.objects import references
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.ownership import role_of
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
-from kybern.admin.compose.verbs import exit_code, running
+from kybern.admin.compose.verbs import exit_code, run_command
+from kybern.admin.compose.verbs.up import Applier
 from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import DEPLOYMENTS, SECRETS
 from tests.integration.control.compose_shop import open_shop, up_options
@@ -118,7 +118,7 @@ async def test_the_command_of_a_run_gets_its_own_secrets_until_the_next_up(shop)
 
     converted = await apply(shop, project_of(shop, 2), **RUN_WEB)
 
-    names = {name for kind, name in references(running.workload_of(converted, "web")) if kind == "Secret"}
+    names = {name for kind, name in references(run_command.workload_of(converted, "web")) if kind == "Secret"}
     values = {base64.b64decode(value) for name in names for value in shop.read(SECRETS, name)["data"].values()}
     assert values == {b"password-2", b"token-2"}
 

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.apply import Applier, ApplyOptions
-from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
-from kybern.admin.compose.converting import ConvertedProject
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
-from kybern.admin.compose.storage.grouping import claims_of
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.convert.storage.grouping import claims_of
+from kybern.admin.compose.load.project import LoadOptions, load
+from kybern.admin.compose.plan.guards.claim_changes import Consent
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.cli.util.compose_project import user_errors
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop, up_options

@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from kybern import pki
 from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.https.ingresses import place_of
-from kybern.admin.compose.https_choices import HttpsChoices, Site
-from kybern.admin.compose.operations.objects import Apply
+from kybern.admin.compose.convert.https.ingresses import place_of
+from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
+from kybern.admin.compose.execute.objects import Apply
 from kybern.api.helpers.ingress_annotations import NGINX
 from kybern.api.helpers.ingress_order import is_guarded
 from kybern.api.resources import INGRESSES, SECRETS, SERVICES

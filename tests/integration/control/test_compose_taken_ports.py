@@ -1,7 +1,7 @@
 """A published port that is taken, for a user who may see only the project's namespace."""
 
-from kybern.admin.compose.applying import exposure
 from kybern.admin.compose.cluster.status import project_status
+from kybern.admin.compose.observe import exposure
 from kybern.api.errors import forbidden
 from kybern.api.resources import NODES
 from tests.integration.control.compose_shop import open_shop

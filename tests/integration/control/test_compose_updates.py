@@ -11,14 +11,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from kybern.admin.compose import building, inspected
-from kybern.admin.compose.apply import Applier, ApplyOptions, Recreate
+from kybern.admin.compose import inspected
 from kybern.admin.compose.cluster import rollout
 from kybern.admin.compose.cluster.state import read_state, record_object
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.convert.storage import local_docker
+from kybern.admin.compose.images import docker_builds
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.mounted import RULES
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
-from kybern.admin.compose.storage import local_docker
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions, Recreate
 from kybern.api import resources
 from kybern.api.helpers import sysctls
 from kybern.api.kinds.apps import STATEFUL_SETS
@@ -33,7 +34,7 @@ UP, OLDER = up_options(), up_options(like_up=False)
 
 @pytest.fixture
 async def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
-    monkeypatch.setattr("kybern.admin.compose.operations.pods._STEADY_SECONDS", 0)
+    monkeypatch.setattr("kybern.admin.compose.execute.pods._STEADY_SECONDS", 0)
     async with open_shop(tmp_path, monkeypatch) as opened:
         opened.world.agents.start = opened.world.agents.stop = 0
         yield opened
@@ -81,9 +82,9 @@ async def test_a_pulled_image_takes_the_place_of_a_build_until_the_next_one(
         return image(shop)
 
     (shop.folder / "compose.yaml").write_text("name: shop\nservices: {db: {image: acme/db, build: .}}")
-    monkeypatch.setattr(building, "has_docker", lambda: True)
-    monkeypatch.setattr(building, "build_images", lambda builds, _: {each.image: "id" for each in builds})
-    monkeypatch.setattr(building.Uploads, "add", add)
+    monkeypatch.setattr(docker_builds, "has_docker", lambda: True)
+    monkeypatch.setattr(docker_builds, "build_images", lambda builds, _: {each.image: "id" for each in builds})
+    monkeypatch.setattr(docker_builds.Uploads, "add", add)
     tag_means(shop, TWO)
     built, pulled = f"localhost/shop/db:latest@{ONE}", f"acme/db@{TWO}"
     assert await image_after("pull", "up -d") == pulled
@@ -147,12 +148,12 @@ async def test_other_rules_touch_only_a_service_that_has_changed(shop: Shop, mon
     await shop.apply(service, web % "one")
     monkeypatch.setitem(sysctls.DOCKER_SYSCTLS, "net.ipv4.tcp_syncookies", "1")
     for rules in ("1", "2"):
-        monkeypatch.setattr("kybern.admin.compose.drafting.unchanged.RULES", int(rules))
+        monkeypatch.setattr("kybern.admin.compose.draft.unchanged.RULES", int(rules))
         await shop.apply(service, web % "one")
         await shop.apply(service, web % f"new{rules}")
         assert ("deployment/db unchanged" in shop.said, "deployment/web changed" in shop.said) == (True, True)
     for file in ("conf", "db.env"):
-        monkeypatch.setattr("kybern.admin.compose.drafting.unchanged.RULES", len(file))
+        monkeypatch.setattr("kybern.admin.compose.draft.unchanged.RULES", len(file))
         (shop.folder / file).write_text("PASSWORD=two")
         await shop.apply(service, web % "new2")
         assert "deployment/db changed" in shop.said
@@ -203,10 +204,10 @@ async def test_a_move_keeps_the_image_of_dockers_container(
 
     labels = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
     container = local_docker.Container("shop-db-1", False, labels, [], "a:latest", "id")
-    monkeypatch.setattr(building, "has_docker", lambda: True)
+    monkeypatch.setattr(docker_builds, "has_docker", lambda: True)
     monkeypatch.setattr(local_docker, "containers", lambda: [container])
     monkeypatch.setattr(local_docker, "repository_digests", lambda name: [f"a@{ONE if name == 'id' else TWO}"])
-    monkeypatch.setattr("kybern.admin.compose.applying.copying.fill", fill)
+    monkeypatch.setattr("kybern.admin.compose.observe.claim_sources.fill", fill)
     (shop.folder / "data").mkdir()
     (shop.folder / "data" / "rows").write_text("1")
     await shop.apply("volumes: ['./data:/data']", options=options)
@@ -227,10 +228,10 @@ async def test_an_apply_that_the_inspection_refuses_names_no_image(shop: Shop, m
     as_released = {"metadata": {"annotations": {inspected.ANNOTATION: None}}}
     await shop.client.api.patch(resources.DEPLOYMENTS, "db", as_released, "shop")
     shop.world.agents.inspection["message"] = '{"volumes": ["/uploads"]}'
-    monkeypatch.setattr(building, "build_images", lambda builds, _: {each.image: "id" for each in builds})
-    monkeypatch.setattr(building.Uploads, "add", add)
-    monkeypatch.setattr(building.Uploads, "names", ["db"])
-    monkeypatch.setattr(building.Uploads, "name_all", name_all)
+    monkeypatch.setattr(docker_builds, "build_images", lambda builds, _: {each.image: "id" for each in builds})
+    monkeypatch.setattr(docker_builds.Uploads, "add", add)
+    monkeypatch.setattr(docker_builds.Uploads, "names", ["db"])
+    monkeypatch.setattr(docker_builds.Uploads, "name_all", name_all)
     with pytest.raises(UserError, match="only the running container has the data in /uploads"):
         await shop.apply("build: .", build=True)
     assert not named
@@ -248,9 +249,9 @@ async def test_a_new_service_needs_its_upload_although_another_runs_the_same_bui
             uploaded.append(name)
         return ONE
 
-    monkeypatch.setattr(building, "has_docker", lambda: True)
-    monkeypatch.setattr(building, "build_images", lambda builds, _: {each.image: "id" for each in builds})
-    monkeypatch.setattr(building.Uploads, "add", add)
+    monkeypatch.setattr(docker_builds, "has_docker", lambda: True)
+    monkeypatch.setattr(docker_builds, "build_images", lambda builds, _: {each.image: "id" for each in builds})
+    monkeypatch.setattr(docker_builds.Uploads, "add", add)
     for more in ("", "worker: {build: .}"):
         (shop.folder / "compose.yaml").write_text(f"name: shop\nservices: {{web: {{build: .}}, {more}}}")
         words = ["compose", "-f", str(shop.folder), "--kubeconfig", str(shop.kubeconfig), "up", "-d"]

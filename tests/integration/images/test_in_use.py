@@ -4,10 +4,10 @@ import gzip
 
 import pytest
 
-from kybern.admin.compose.building import Uploads
 from kybern.admin.compose.cluster.history import Entry, History
 from kybern.admin.compose.cluster.revisions import Revision
-from kybern.admin.compose.converting import Workload
+from kybern.admin.compose.convert.conversion import Workload
+from kybern.admin.compose.images.docker_builds import Uploads
 from kybern.admin.compose.images.pinning import keeping_images
 from kybern.admin.compose.mounted import Record
 from kybern.api.resources import DEPLOYMENTS, SECRETS

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.cluster.rollout import pending
 from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.cli.util.compose_project import user_errors
 from tests.integration.control.compose_shop import Shop, open_shop
 from tests.integration.releases.clients import OLDER, UP, client_of, type_as

@@ -6,11 +6,11 @@ from datetime import timedelta
 
 import msgspec
 
-from kybern.admin.compose.applying.options import ApplyOptions
 from kybern.admin.compose.cluster.objects import CLAIM, images_of, name_of
 from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.draft.options import ApplyOptions
 from kybern.admin.compose.ownership import is_applied
-from kybern.admin.compose.plans.rollback import choose_target
+from kybern.admin.compose.plan.rollback import choose_target
 from kybern.api.helpers import accounts, credentials
 from kybern.api.helpers.deploys import Journal
 from kybern.api.types import Object

@@ -18,8 +18,8 @@ from kybern.admin.compose.cluster.objects import (
 )
 from kybern.admin.compose.cluster.revisions import MAX_PACKED_BYTES, Revision, Stamp, unpack
 from kybern.admin.compose.cluster.slots import CURRENT, EARLIER, PREVIOUS, SUCCEEDED, WAY_BACK, secret_name
+from kybern.admin.compose.convert.service.config_objects import content_object
 from kybern.admin.compose.ownership import RECORD, ROLE
-from kybern.admin.compose.service.config_objects import content_object
 from kybern.document import Document
 from kybern.images.manifests import PREVIOUS_IMAGE
 

@@ -12,8 +12,8 @@ from msgspec import structs
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import CLAIM, CRON_JOB, POLICY, ObjectName, ProjectClient, name_of
 from kybern.admin.compose.cluster.state import State, read_state
-from kybern.admin.compose.https.ingresses import secrets_of
-from kybern.admin.compose.https.routes import STATED
+from kybern.admin.compose.convert.https.ingresses import secrets_of
+from kybern.admin.compose.convert.https.routes import STATED
 from kybern.admin.compose.mounted import COPY_PREFIX, Kind, Parent, Record
 from kybern.admin.compose.ownership import Document, is_labelled
 from kybern.admin.reachability import rules_of_namespace

@@ -9,10 +9,10 @@ from dataclasses import replace
 import msgspec
 
 from kybern.admin.compose.cluster.objects import CLAIM, KINDS, ObjectName, containers_of, images_of, name_of
-from kybern.admin.compose.converting import ConvertedProject, Workload
+from kybern.admin.compose.convert.conversion import ConvertedProject, Workload
+from kybern.admin.compose.convert.service.pod_builder import MAX_CONTENT_BYTES
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.ownership import COPY, role_of
-from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES
 from kybern.api.syntax import names
 from kybern.backups import renaming
 from kybern.document import Document

@@ -14,9 +14,9 @@ from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.history import History
 from kybern.admin.compose.cluster.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name, name_of
 from kybern.admin.compose.cluster.revisions import Stamp
+from kybern.admin.compose.convert.service.config_objects import content_object
 from kybern.admin.compose.mounted import DOCKER_HOSTNAME, RULES, Mounted, Record, locations_of
 from kybern.admin.compose.ownership import RECORD, ROLE, Document, role_of
-from kybern.admin.compose.service.config_objects import content_object
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_transfers import PROVISIONAL, hold_for
 from kybern.api.kinds.core.volumes import VOLUME_HOLD

@@ -11,9 +11,9 @@ from kybern.admin.compose import naming
 from kybern.admin.compose.cluster import rollout
 from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of, format_name, name_of
 from kybern.admin.compose.cluster.slots import CURRENT, SUCCEEDED, secret_name
+from kybern.admin.compose.load.project import did_you_mean
 from kybern.admin.compose.mounted import Kind, locations_of
 from kybern.admin.compose.ownership import Document
-from kybern.admin.compose.project import did_you_mean
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import docker_network
 from kybern.api.types.network import PORTS_ERROR, Service

@@ -9,12 +9,12 @@ from dataclasses import dataclass, replace
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import containers_of, name_of
-from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.storage import local_docker
+from kybern.admin.compose.convert.storage.local_docker import DockerError
 from kybern.admin.compose.images import registry_images
 from kybern.admin.compose.images.docker_logins import login_for
 from kybern.admin.compose.mounted import locations_of
-from kybern.admin.compose.storage import local_docker
-from kybern.admin.compose.storage.local_docker import DockerError
 from kybern.errors import UserError
 from kybern.images import references, registry
 

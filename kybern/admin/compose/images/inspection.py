@@ -18,7 +18,7 @@ import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import ProjectClient, containers_of
-from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.images.platforms import Processors, architectures_of
 from kybern.admin.compose.images.pull_secret import registry_of
 from kybern.admin.compose.inspected import InspectedImage

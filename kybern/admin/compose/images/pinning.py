@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from kybern.admin.compose.cluster.objects import ProjectClient, containers_of
-from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.ownership import Document
 from kybern.api.errors import StatusError
 from kybern.images import references

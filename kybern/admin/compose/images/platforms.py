@@ -13,12 +13,12 @@ from dataclasses import dataclass, field, replace
 import msgspec
 
 from kybern.admin.compose.cluster.objects import containers_of
-from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.service.build import Build
+from kybern.admin.compose.convert.storage.grouping import claims_of
 from kybern.admin.compose.images import pinning
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
-from kybern.admin.compose.service.build import Build
-from kybern.admin.compose.storage.grouping import claims_of
 from kybern.api.helpers.pods import node_affinity
 from kybern.api.helpers.pods.image_facts import ImagePlatform
 from kybern.api.types import Node, Pod

@@ -14,7 +14,7 @@ import msgspec
 
 from kybern.admin.compose import inspected, naming
 from kybern.admin.compose.cluster.objects import ProjectClient, containers_of, images_of
-from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.images import pinning
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.ownership import Document

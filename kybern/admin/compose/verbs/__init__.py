@@ -1,1 +1,1 @@
-"""What the verbs of `kybern compose` do besides applying a project."""
+"""The verbs of `kybern compose`. Each one that changes a project observes, plans and executes."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kybern.admin.compose.definitions import network_owner
-from kybern.admin.compose.project import Project
+from kybern.admin.compose.load.definitions import network_owner
+from kybern.admin.compose.load.project import Project
 
 
 def make_job(project: Project, name: str) -> Project:

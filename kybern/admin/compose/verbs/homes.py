@@ -13,12 +13,12 @@ from pathlib import Path, PurePosixPath
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import CLAIM, containers_of
 from kybern.admin.compose.cluster.state import State
-from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.convert.service import anonymous
+from kybern.admin.compose.convert.storage import claim_names, drivers
+from kybern.admin.compose.load.fields import Fields
+from kybern.admin.compose.load.project import Project
 from kybern.admin.compose.mounted import Entry, Kind, spellings
 from kybern.admin.compose.ownership import COPY, role_of
-from kybern.admin.compose.project import Project
-from kybern.admin.compose.service import anonymous
-from kybern.admin.compose.storage import claim_names, drivers
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.claims.users import template_claims
 from kybern.document import Document

@@ -8,9 +8,9 @@ from collections.abc import Collection, Iterator
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import ProjectClient, images_of
 from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.storage import local_docker
 from kybern.admin.compose.images import pinning
-from kybern.admin.compose.project import Project
-from kybern.admin.compose.storage import local_docker
+from kybern.admin.compose.load.project import Project
 from kybern.api.errors import StatusError
 from kybern.backups import per_node_volumes
 from kybern.claims import gathering

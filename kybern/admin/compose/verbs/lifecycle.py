@@ -6,20 +6,21 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import deleted_claims, deleting
-from kybern.admin.compose.applying.observing import has_recovered, judge_release
 from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, images_of, name_of
 from kybern.admin.compose.cluster.state import State, read_state
+from kybern.admin.compose.execute.base import Plan, Tell
+from kybern.admin.compose.execute.session import Session
 from kybern.admin.compose.images import pinning
+from kybern.admin.compose.load.project import Project
 from kybern.admin.compose.notes import Output, require_no_blockers
-from kybern.admin.compose.operations.base import Plan, Tell
+from kybern.admin.compose.observe.observation import has_recovered, judge_release
 from kybern.admin.compose.ownership import is_applied
-from kybern.admin.compose.plans.down import DownOptions, plan_down, plan_removal
-from kybern.admin.compose.plans.lifecycle import plan_restart, plan_start, plan_stop
+from kybern.admin.compose.plan import deletions
+from kybern.admin.compose.plan.down import DownOptions, plan_down, plan_removal
+from kybern.admin.compose.plan.guards import deleted_claims
+from kybern.admin.compose.plan.lifecycle import plan_restart, plan_start, plan_stop
 from kybern.admin.compose.policy import OLDER, Policy
-from kybern.admin.compose.project import Project
-from kybern.admin.compose.session import Session
 from kybern.admin.compose.verbs import selecting
 from kybern.admin.compose.verbs.scope import Scope
 from kybern.admin.reporting import warning
@@ -147,7 +148,7 @@ def _going_down(scope: Scope, state: State, *, orphans: bool) -> list[ObjectName
 
 
 async def _plan_down(client: ProjectClient, state: State, project: Project | None, options: DownOptions) -> Plan:
-    deletion = deleting.plan_deletion(
+    deletion = deletions.plan_deletion(
         state.project,
         state.owned,
         volumes=options.volumes,
@@ -176,5 +177,5 @@ async def _plan_removal(
     services = set(images_of(state.owned[name] for name in names))
     facts = await gathering.gather_live(client.api, client.namespace)
     facts = stopping.without(facts, await stopping.one_offs(client, services))
-    deletion = deleting.plan_part(state, names, facts, volumes=options.volumes, all_data=options.all_data, named=named)
+    deletion = deletions.plan_part(state, names, facts, volumes=options.volumes, all_data=options.all_data, named=named)
     return plan_removal(state, deletion, services, options, has_recovered=await has_recovered(client, state))

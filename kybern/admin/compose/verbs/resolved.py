@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from kybern.admin.compose.converting import convert
-from kybern.admin.compose.definitions import variables_of
-from kybern.admin.compose.loader.short_syntax import PORT_CHOICE
-from kybern.admin.compose.project import Project
+from kybern.admin.compose.convert.conversion import convert
+from kybern.admin.compose.load.definitions import variables_of
+from kybern.admin.compose.load.project import Project
+from kybern.admin.compose.load.short_syntax import PORT_CHOICE
 from kybern.admin.compose.verbs.selecting import with_dependencies
 from kybern.document import Document
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.project import LoadOptions, Project, did_you_mean, load
+from kybern.admin.compose.load.project import LoadOptions, Project, did_you_mean, load
 from kybern.document import Document
 
 

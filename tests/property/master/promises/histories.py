@@ -15,9 +15,9 @@ from unittest import mock
 from kybern import struct
 from kybern.admin.backups.restoring import namespace as restoring
 from kybern.admin.backups.restoring.namespace_plan import Choice
-from kybern.admin.compose.apply import Applier, ApplyOptions
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.cli.commands import backup_volume

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import msgspec
 
-from kybern.admin.compose.apply import Applier, ApplyOptions
-from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
+from kybern.admin.compose.plan.guards.claim_changes import Consent
 from kybern.admin.compose.policy import COMPOSE, OLDER
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.verbs.lifecycle import Lifecycle
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.cli.util.compose_project import TerminalOutput
 from tests.property.master.volumes import docker

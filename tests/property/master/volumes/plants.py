@@ -89,15 +89,15 @@ PLANTS = {
         "can_rename = not is_device", "can_rename = False", TRASH, "undelete fails",
     ),
     "renamed-service-writes-twice": Plant(
-        "kybern.admin.compose.applying.claim_changes:judge",
+        "kybern.admin.compose.plan.guards.claim_changes:judge",
         "*_second_writers(change),", "", COMPOSE, "two writers",
     ),
     "refill-from-moving-day": Plant(
-        "kybern.admin.compose.applying.claim_changes:_stale_sources",
+        "kybern.admin.compose.plan.guards.claim_changes:_stale_sources",
         "allowed = claim in consent.copy_again", "allowed = True", COMPOSE, "refilled from moving day",
     ),
     "renamed-volume-starts-empty": Plant(
-        "kybern.admin.compose.applying.claim_changes:_left_behind",
+        "kybern.admin.compose.plan.guards.claim_changes:_left_behind",
         "allowed=claim in change.consent.leave_behind", "allowed=True", COMPOSE, "back in time",
     ),
     "leader-believes-a-restored-record": Plant(
@@ -105,11 +105,11 @@ PLANTS = {
         "Seen.CONFIRMED if response.confirmed else ", "", TRANSFERS, "row lost",
     ),
     "slow-update-cancels-the-next-backup": Plant(
-        "kybern.admin.compose.plans.way_back:before_update",
+        "kybern.admin.compose.plan.rollback_point:before_update",
         "set(kept) if goal.scope.idle and was_used else set()", "set(kept)", LEAVING, "update without a backup",
     ),
     "move-in-again-uses-stale-data": Plant(
-        "kybern.admin.compose.verbs.moving_out:_mark",
+        "kybern.admin.compose.verbs.move_out_command:_mark",
         "{MOVED_OUT: session.client.project}", "{}", LEAVING, "stale after a move",
     ),
     "node-starts-on-data-that-has-moved-out": Plant(

@@ -11,11 +11,11 @@ import pytest
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.lock import read_journal
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient
+from kybern.admin.compose.execute.base import Plan
+from kybern.admin.compose.execute.objects import Delete
+from kybern.admin.compose.execute.parent_data import Inherit
 from kybern.admin.compose.images import pull_secret
 from kybern.admin.compose.notes import Weight
-from kybern.admin.compose.operations.base import Plan
-from kybern.admin.compose.operations.inheriting import Inherit
-from kybern.admin.compose.operations.objects import Delete
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import volume_transfers

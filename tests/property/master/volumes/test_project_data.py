@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.api.helpers.backups.volume_backups import KEPT_BACKUP, SCHEDULE
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.cli.util.compose_project import TerminalOutput

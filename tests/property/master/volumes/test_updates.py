@@ -6,14 +6,14 @@ from unittest import mock
 
 import pytest
 
-from kybern.admin.compose.apply import Applier, ApplyOptions
-from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.cluster.lock import read_journal
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
-from kybern.admin.compose.service.pod_builder import ConvertOptions
-from kybern.admin.compose.verbs import moving_out, running
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.plan.guards.claim_changes import Consent
+from kybern.admin.compose.verbs import move_out_command, run_command
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
@@ -179,7 +179,9 @@ async def start_command(story, file, service="db"):
             file.project(), ConvertOptions()
         )
         await client.apply(
-            running.pod_of(running.workload_of(converted, service), running.Run(service, name="command"), {}),
+            run_command.pod_of(
+                run_command.workload_of(converted, service), run_command.Run(service, name="command"), {}
+            ),
             force=False,
         )
 
@@ -319,12 +321,12 @@ async def move_out(story):
             return mock.Mock(warnings=[])
 
         exports.receive = receive
-        await moving_out.move_out(client, OLD.project(), TerminalOutput(all_notes=True), set_aside=True)
+        await move_out_command.move_out(client, OLD.project(), TerminalOutput(all_notes=True), set_aside=True)
 
     exports = mock.Mock(check=mock.AsyncMock())
     volumes = mock.Mock(ASIDE="-before-", unfinished=lambda *_: {})
     with mock.patch.multiple(
-        moving_out, exports=exports, docker_volumes=volumes, blockers=mock.Mock(), has_docker=lambda: True
+        move_out_command, exports=exports, docker_volumes=volumes, blockers=mock.Mock(), has_docker=lambda: True
     ):
         assert (await story.shop.terminal.run("compose move-out", command)).has_succeeded
 

@@ -9,9 +9,9 @@ from kybern.admin.compose.cluster.lock import read_journal
 from kybern.admin.compose.cluster.objects import images_of
 from kybern.admin.compose.cluster.rollout import RolloutError
 from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.operations.data import Restore
-from kybern.admin.compose.operations.objects import Apply
-from kybern.admin.compose.operations.pods import AwaitHealthy, RequireStopped
+from kybern.admin.compose.execute.data import Restore
+from kybern.admin.compose.execute.objects import Apply
+from kybern.admin.compose.execute.pods import AwaitHealthy, RequireStopped
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from tests.property.master.volumes import scenario
 from tests.property.master.volumes.mixtures import COMPOSE

@@ -11,9 +11,9 @@ from typer.main import get_command
 
 from kybern.admin.compose.cluster.objects import ProjectClient, images_of, replicas_of
 from kybern.admin.compose.cluster.state import read_state
+from kybern.admin.compose.execute.base import Plan
+from kybern.admin.compose.execute.session import Session
 from kybern.admin.compose.notes import BlockedError, Note
-from kybern.admin.compose.operations.base import Plan
-from kybern.admin.compose.session import Session
 from kybern.api import errors
 from kybern.api.wellknown import COMPOSE_PULL_SECRET
 from kybern.cli import main, tree

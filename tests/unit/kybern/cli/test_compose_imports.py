@@ -25,7 +25,10 @@ def test_ps_logs_and_exec_import_neither_the_converter_nor_the_planner(tmp_path,
     modules = modules_after(f"{ON_A_TERMINAL}\nfrom kybern.cli.main import run\nassert run({words}) == 1")
     assert "kybern.admin.users.renewal" in modules
     assert "kybern.admin.compose.verbs.containers" in modules
-    assert not {"kybern.admin.compose.converting", "kybern.admin.compose.session", "grpc", "cryptography"} & modules
+    assert (
+        not {"kybern.admin.compose.convert.conversion", "kybern.admin.compose.execute.session", "grpc", "cryptography"}
+        & modules
+    )
     assert sum(name.startswith("kybern") for name in modules) <= MAX_OWN_MODULES
 
 

@@ -6,10 +6,10 @@ import copy
 from pathlib import Path
 from typing import Any
 
-from kybern.admin.compose.converting import ConvertedProject, convert
+from kybern.admin.compose.convert.conversion import ConvertedProject, convert
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.notes import Weight
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api import resources
 from kybern.api.codec.pruning import conform
 from kybern.api.defaults import apply_defaults

@@ -2,9 +2,9 @@
 
 import pytest
 
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.mounted import Mounted, Record
 from kybern.admin.compose.notes import Weight
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api.wellknown import DNS_NAMES
 from tests.unit.kybern.admin.compose.converted import converted, of_kind, texts
 

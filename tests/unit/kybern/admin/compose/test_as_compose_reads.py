@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from kybern.admin.compose import notes as explanations
-from kybern.admin.compose.converting import convert
+from kybern.admin.compose.convert.conversion import convert
+from kybern.admin.compose.convert.service import container
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service import container
-from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.api.wellknown import DNS_NAMES
 from kybern.cli.main import run
 from tests.compose.compare import compare

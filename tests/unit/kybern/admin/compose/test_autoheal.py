@@ -2,8 +2,8 @@
 
 import pytest
 
+from kybern.admin.compose.convert.service import one_off
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.service import one_off
 from tests.unit.kybern.admin.compose.converted import converted, service
 
 CHECK = "healthcheck: {test: check, interval: 5s, start_period: 1m}"

@@ -7,11 +7,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kybern.admin.compose.building import build_images
-from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.images.docker_builds import build_images
 from kybern.admin.compose.images.platforms import Processors, builds_for
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api.types import Node
 from kybern.api.wellknown import LABEL_ARCH, LABEL_HOSTNAME
 from kybern.errors import UserError

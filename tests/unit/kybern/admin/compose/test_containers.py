@@ -9,11 +9,11 @@ import pytest
 
 from kybern.admin.compose import inspected
 from kybern.admin.compose.cluster.state import State
-from kybern.admin.compose.drafting import older_versions
+from kybern.admin.compose.convert.service import anonymous
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.draft import older_versions
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.inspected import InspectedImage
-from kybern.admin.compose.service import anonymous
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api import resources
 from kybern.api.helpers.docker_network import DOCKER_DNS
 from kybern.api.helpers.pods import like_docker

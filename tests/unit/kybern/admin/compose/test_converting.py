@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kybern.admin.compose.converting import convert
+from kybern.admin.compose.convert.conversion import convert
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.cli.util.compose_project import format_manifests
 from tests.unit.kybern.admin.compose.converted import complaints, converted, notes, service
 

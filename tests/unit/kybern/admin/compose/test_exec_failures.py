@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from kybern.admin.compose.verbs import executing
+from kybern.admin.compose.verbs import exec_command
 from kybern.api import errors
 from kybern.client import remote_command
 from kybern.errors import UserError
@@ -13,11 +13,11 @@ _FAILED = 'failed to start exec "a9de": OCI runtime exec failed: '
 
 
 async def _exec(monkeypatch: pytest.MonkeyPatch, failure: str, user: str = "") -> tuple[int, str]:
-    monkeypatch.setattr(executing, "chosen", AsyncMock())
+    monkeypatch.setattr(exec_command, "chosen", AsyncMock())
     monkeypatch.setattr(remote_command, "execute", AsyncMock(side_effect=errors.internal(_FAILED + failure)))
     said = bytearray()
     streams = remote_command.Streams(len, said.extend)
-    return await executing.execute(Mock(), executing.Exec("web", ["bash"], user), streams, Mock()), said.decode()
+    return await exec_command.execute(Mock(), exec_command.Exec("web", ["bash"], user), streams, Mock()), said.decode()
 
 
 @pytest.mark.parametrize(

@@ -13,12 +13,12 @@ import pytest
 
 from kybern.admin.compose import policy
 from kybern.admin.compose.cluster.objects import name_of
-from kybern.admin.compose.drafting import older_versions, unchanged
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.convert.storage import local_files
+from kybern.admin.compose.draft import older_versions, unchanged
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.mounted import Mounted, locations_of
 from kybern.admin.compose.notes import Weight
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
-from kybern.admin.compose.storage import local_files
 from kybern.api.helpers.pods.docker_extras import FileAttributes, Owner
 from tests.unit.kybern.admin.compose.converted import converted, texts
 

@@ -11,10 +11,10 @@ from unittest import mock
 import msgspec
 import pytest
 
-from kybern.admin.compose.applying import following
 from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, name_of
 from kybern.admin.compose.cluster.state import State
-from kybern.admin.compose.storage import local_files
+from kybern.admin.compose.convert.storage import local_files
+from kybern.admin.compose.observe import folder_changes
 from kybern.api.errors import Reason, StatusError
 from kybern.formats.small_folders import opened
 from kybern.formats.tar import PIECE_BYTES
@@ -54,9 +54,9 @@ class Cluster:
         state, client = State("shop", self.owned, self.claims), cast("ProjectClient", self)
         chosen = {str(self.local): choice} if choice else {}
         converted = project(self.local.parent, "./inbox:/inbox", mounted=state.mounted(), chosen=chosen)
-        updates, notes = await following.plan_updates(client, converted, state, with_data=with_data)
+        updates, notes = await folder_changes.plan_updates(client, converted, state, with_data=with_data)
         for update in updates:
-            await following.carry_out(client, update, print)
+            await folder_changes.carry_out(client, update, print)
         self.claims = claims(converted)
         return "\n".join(note.text for note in notes)
 

@@ -9,9 +9,9 @@ import pytest
 
 from kybern.admin.compose.cluster.objects import CLAIM, name_of
 from kybern.admin.compose.cluster.state import State, record_object
-from kybern.admin.compose.converting import convert
+from kybern.admin.compose.convert.conversion import convert
+from kybern.admin.compose.load.project import LoadOptions, Project, load
 from kybern.admin.compose.mounted import Entry, Kind, Location
-from kybern.admin.compose.project import LoadOptions, Project, load
 from kybern.admin.compose.verbs import homes
 from kybern.api.helpers.backups import recovery
 from kybern.api.kinds.core.volumes import VOLUME_HOLD

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.notes import Weight
 from kybern.api.helpers import docker_network

@@ -10,9 +10,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from kybern.admin.compose import building
-from kybern.admin.compose.images import known_images, layouts
-from kybern.admin.compose.service.build import Build
+from kybern.admin.compose.convert.service.build import Build
+from kybern.admin.compose.images import docker_builds, known_images, layouts
 from kybern.errors import UserError
 from kybern.images.manifests import blobs_of, digest_of
 from tests.unit.kybern.admin.compose.buildkit import build
@@ -91,7 +90,7 @@ def test_a_docker_that_cannot_write_the_folder_builds_without_it(tmp_path, docke
     docker(f"mkdir -p {build('app', b'one').parents[2]}/ingest/half; exit 1" if cause == "full" else "exit 1")
     for tries in (2, 1):
         said: list[str] = []
-        assert building.build_images(BUILDS, said.append) == {"app": "app"}
+        assert docker_builds.build_images(BUILDS, said.append) == {"app": "app"}
         assert (len(said), list(tmp_path.rglob("half"))) == (tries, [])
 
 
@@ -101,7 +100,7 @@ def test_what_a_killed_build_has_left_neither_fails_the_next_nor_has_a_wrong_doc
     (folder / "index.json").write_text('{"sch')
     docker("exit 1")
     with pytest.raises(UserError, match="the build of web failed"):
-        building.build_images(BUILDS, said.append)
+        docker_builds.build_images(BUILDS, said.append)
     assert (len(said), json.loads((folder / "index.json").read_text())["manifests"]) == (1, [])
 
 
@@ -114,9 +113,9 @@ def test_two_commands_take_turns_at_one_image(docker):
         has_spoken.set()
 
     def start_another(_):
-        others.append(pool.submit(building.build_images, BUILDS, hear))
+        others.append(pool.submit(docker_builds.build_images, BUILDS, hear))
         assert has_spoken.wait(60)
         assert said == ["waiting for another command that builds app"]
 
     with ThreadPoolExecutor(1) as pool:
-        assert building.build_images(BUILDS, start_another) == others[0].result()
+        assert docker_builds.build_images(BUILDS, start_another) == others[0].result()

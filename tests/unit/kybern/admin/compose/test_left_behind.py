@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from kybern.admin.compose.storage import local_docker
+from kybern.admin.compose.convert.storage import local_docker
 from kybern.admin.compose.verbs import left_behind
 
 

@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.applying import copying, following, handover
+from kybern.admin.compose.convert.storage.mac_owners import HandedOverArchive, Handover, is_from_a_mac
+from kybern.admin.compose.execute import handover
 from kybern.admin.compose.images import inspection
-from kybern.admin.compose.storage.mac_owners import HandedOverArchive, Handover, is_from_a_mac
+from kybern.admin.compose.observe import claim_sources, folder_changes
 from kybern.admin.volumes import archives
 from tests.unit.kybern.admin.compose.converted import converted
 
@@ -95,14 +96,14 @@ async def test_an_empty_folder_and_its_later_files_go_to_the_services_user(tmp_p
     monkeypatch.setattr(archives, "find_tar", lambda: ("/bin/tar", False))
     monkeypatch.setattr(handover, "is_from_a_mac", lambda _: is_mac)
     monkeypatch.setattr(inspection, "user_of", user_of)
-    monkeypatch.setattr(copying, "VolumeRequests", lambda *_, **__: cluster)
+    monkeypatch.setattr(claim_sources, "VolumeRequests", lambda *_, **__: cluster)
     (folder := tmp_path / "data").mkdir()
     project, said = converted(tmp_path, "services: {app: {image: a, volumes: ['./data:/data']}}"), list[str]()
-    await copying.fill(cluster, project, copying.Copy("folder-data", folder, 0), print, said.append)
+    await claim_sources.fill(cluster, project, claim_sources.Copy("folder-data", folder, 0), print, said.append)
     assert ["no node tells" in line for line in said] == [True] * (user is None)
     (folder / "new").write_text("1")
-    changes = {"new": (following.Version("digest"), "")}
-    await following.carry_out(
-        cluster, following.Update("folder-data", folder, following.Sent("", {}), changes, project), print
+    changes = {"new": (folder_changes.Version("digest"), "")}
+    await folder_changes.carry_out(
+        cluster, folder_changes.Update("folder-data", folder, folder_changes.Sent("", {}), changes, project), print
     )
     assert cluster.owners == dict.fromkeys((".", "new"), owner or os.getuid())

@@ -5,7 +5,7 @@ import tarfile
 
 import pytest
 
-from kybern.admin.compose.storage.nested_archive import NestedArchive
+from kybern.admin.compose.convert.storage.nested_archive import NestedArchive
 
 # Their records have lengths on both sides of 100.
 NAMES = ["caf\udce9 \n=", *("n" * length for length in (*range(83, 90), 250))]

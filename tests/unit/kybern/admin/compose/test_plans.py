@@ -7,32 +7,31 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from kybern.admin.compose.applying import deleting
-from kybern.admin.compose.applying.changes import Action, Step, is_part
-from kybern.admin.compose.applying.claim_changes import Consent
-from kybern.admin.compose.applying.observing import Goal, Observed
-from kybern.admin.compose.applying.options import ApplyOptions
 from kybern.admin.compose.cluster.history import MAX_EARLIER
 from kybern.admin.compose.cluster.objects import CLAIM, images_of, name_of
 from kybern.admin.compose.cluster.slots import EARLIER
 from kybern.admin.compose.cluster.state import State, record_object
-from kybern.admin.compose.converting import convert
-from kybern.admin.compose.drafting.draft import Draft
-from kybern.admin.compose.drafting.partial_apply import Scope
+from kybern.admin.compose.convert.conversion import convert
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.draft.draft import Draft
+from kybern.admin.compose.draft.options import ApplyOptions
+from kybern.admin.compose.draft.partial_apply import Scope
+from kybern.admin.compose.execute.base import Tell
+from kybern.admin.compose.execute.data import BackUp
+from kybern.admin.compose.execute.fingerprints import TakeFingerprints
+from kybern.admin.compose.execute.objects import Apply, Delete
+from kybern.admin.compose.execute.records import HistoryChange, NoteBackups, StoreRecord
 from kybern.admin.compose.images.registry_images import Pins
+from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.notes import BlockedError
-from kybern.admin.compose.operations.base import Tell
-from kybern.admin.compose.operations.data import BackUp
-from kybern.admin.compose.operations.fingerprints import TakeFingerprints
-from kybern.admin.compose.operations.objects import Apply, Delete
-from kybern.admin.compose.operations.records import HistoryChange, NoteBackups, StoreRecord
-from kybern.admin.compose.plans import failure, untouched
-from kybern.admin.compose.plans.down import DownOptions, plan_down, plan_removal
-from kybern.admin.compose.plans.lifecycle import plan_restart
-from kybern.admin.compose.plans.up import plan_up
+from kybern.admin.compose.observe.dry_runs import Action, Step, is_part
+from kybern.admin.compose.observe.observation import Goal, Observed
+from kybern.admin.compose.plan import deletions, failure, untouched
+from kybern.admin.compose.plan.down import DownOptions, plan_down, plan_removal
+from kybern.admin.compose.plan.guards.claim_changes import Consent
+from kybern.admin.compose.plan.lifecycle import plan_restart
+from kybern.admin.compose.plan.up import plan_up
 from kybern.admin.compose.policy import COMPOSE
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.types import Pod
 from kybern.claims.whereabouts import Facts
@@ -193,10 +192,10 @@ def test_down_forgets_neither_the_mounts_nor_the_images(shop, is_whole):
     shop.up(db=DB, other={"image": "other"})
     state, options = shop.state, DownOptions()
     if is_whole:
-        deletion = deleting.plan_deletion("shop", state.owned, volumes=False, facts=shop.facts(), policy=COMPOSE)
+        deletion = deletions.plan_deletion("shop", state.owned, volumes=False, facts=shop.facts(), policy=COMPOSE)
         shop.store(plan_down(state, deletion, options, owns_namespace=True).operations)
     else:
-        deletion = deleting.plan_part(state, [("StatefulSet", "db")], shop.facts(), volumes=False, all_data=False)
+        deletion = deletions.plan_part(state, [("StatefulSet", "db")], shop.facts(), volumes=False, all_data=False)
         shop.store(plan_removal(state, deletion, ["db"], options).operations)
     assert "db:1" in shop.owned["Secret", "compose.shop.current"]["metadata"]["annotations"].values()
     with pytest.raises(BlockedError):
@@ -213,8 +212,8 @@ def test_down_says_that_the_files_of_a_retained_volume_stay(shop, policy):
     shop.owned[CLAIM, "x"]["spec"]["volumeName"] = "one"
     volume = {"metadata": {"name": "one"}, "spec": {"persistentVolumeReclaimPolicy": policy}}
     facts = replace(shop.facts(), volumes=[msgspec.convert(volume, StorageObject)])
-    whole = deleting.plan_deletion("shop", shop.owned, volumes=True, facts=facts)
-    part = deleting.plan_part(shop.state, [("StatefulSet", "db")], facts, volumes=True, all_data=False)
+    whole = deletions.plan_deletion("shop", shop.owned, volumes=True, facts=facts)
+    part = deletions.plan_part(shop.state, [("StatefulSet", "db")], facts, volumes=True, all_data=False)
     for deletion in (whole, part):
         assert ("Its files stay in pv/one" in deletion.warnings[0]) == (policy == "Retain")
 
@@ -223,7 +222,7 @@ def test_down_spares_the_claim_of_a_cron_job_outside_of_the_project(shop):
     shop.up(db=DB)
     job = {"spec": {"template": shop.owned["StatefulSet", "db"]["spec"]["template"]}}
     other = {"kind": "CronJob", "metadata": {"name": "invoices"}, "spec": {"jobTemplate": job}}
-    assert (CLAIM, "x") not in deleting.plan_deletion("shop", shop.owned, volumes=True, facts=shop.facts(other)).doomed
+    assert (CLAIM, "x") not in deletions.plan_deletion("shop", shop.owned, volumes=True, facts=shop.facts(other)).doomed
 
 
 def test_a_restart_backs_up_before_a_tag_that_was_pushed_again_and_says_what_it_discards(shop):

@@ -2,13 +2,13 @@
 
 import pytest
 
-from kybern.admin.compose.applying import protections
 from kybern.admin.compose.cluster.objects import name_of
 from kybern.admin.compose.cluster.state import State
-from kybern.admin.compose.converting import ConvertedProject
-from kybern.admin.compose.https.routes import Access, Login, Route, documents
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.https.routes import Access, Login, Route, documents
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.ownership import field_manager
+from kybern.admin.compose.plan.guards import protections
 from kybern.api.helpers.ingress_annotations import NGINX, auth_host, auth_secret, options_of
 from kybern.api.helpers.ingress_order import is_guarded
 

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.releases import has_never_worked
+from kybern.admin.compose.releases.failed_releases import has_never_worked
 from kybern.api.types import Pod
 
 APPLIED = datetime(2027, 1, 1, tzinfo=UTC)

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.applying.copying import plan_copies
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.observe.claim_sources import plan_copies
 from tests.unit.kybern.admin.compose.projects import fake_docker, project, write
 
 NEW = State("shop", {}, {})

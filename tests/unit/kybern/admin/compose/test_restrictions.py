@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from tests.unit.kybern.admin.compose.converted import converted, notes, service
 
 

@@ -5,13 +5,13 @@ import json
 import jsonschema
 import pytest
 
+from kybern.admin.compose.convert.https.ingresses import place_of, restrictions_in
+from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
+from kybern.admin.compose.convert.service.config_objects import content_of
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.https.ingresses import place_of, restrictions_in
-from kybern.admin.compose.https_choices import HttpsChoices, Site
+from kybern.admin.compose.load.schema import SCHEMA
 from kybern.admin.compose.notes import Weight
-from kybern.admin.compose.schema import SCHEMA
-from kybern.admin.compose.service.config_objects import content_of
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from tests.unit.kybern.admin.compose.converted import converted, of_kind, texts
 
 HASHED = b"ada:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ="

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.mounted import Mounted, Record
 from kybern.admin.compose.notes import Weight
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from tests.unit.kybern.admin.compose.converted import converted, of_kind, texts
 
 LABELS = {"ofelia.enabled": "true", "ofelia.job-exec.dump.command": "dump -o 'a b'"}

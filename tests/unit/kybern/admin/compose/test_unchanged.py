@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.converting import convert
-from kybern.admin.compose.drafting import unchanged
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.convert.conversion import convert
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.draft import unchanged
+from kybern.admin.compose.load.project import LoadOptions, load
 
 FILE = """
 services:

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from kybern.admin.compose import policy
+from kybern.admin.compose.convert.service import one_off
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.notes import Weight
-from kybern.admin.compose.service import one_off
-from kybern.admin.compose.service.pod_builder import ConvertOptions
 from tests.unit.kybern.admin.compose.converted import converted, notes, of_kind, service, texts
 
 ORDER = "update_config: {order: start-first}"

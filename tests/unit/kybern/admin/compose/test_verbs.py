@@ -12,9 +12,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from kybern.admin.compose.cluster.stopping import in_stop_order
-from kybern.admin.compose.converting import convert
-from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.verbs import archives, executing, local_paths, running
+from kybern.admin.compose.convert.conversion import convert
+from kybern.admin.compose.load.project import LoadOptions, load
+from kybern.admin.compose.verbs import archives, exec_command, local_paths, run_command
 from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.containers import Container
 from kybern.api import errors
@@ -60,28 +60,30 @@ def test_a_service_that_nobody_connects_to_never_runs_twice(tmp_path, service, s
     ],
 )
 def test_a_run_has_the_words_that_docker_would_give_it(tmp_path, service, options, words):
-    pod = running.pod_of(workload(tmp_path, service), running.Run("web", **options), {})
-    container = running.gated(pod["spec"]["containers"][0], ImageStart(("entry",), ("cmd",)))
+    pod = run_command.pod_of(workload(tmp_path, service), run_command.Run("web", **options), {})
+    container = run_command.gated(pod["spec"]["containers"][0], ImageStart(("entry",), ("cmd",)))
     assert container is not None
-    assert container["command"] == [*running.GATE, *words.split()]
+    assert container["command"] == [*run_command.GATE, *words.split()]
 
 
 def test_the_gate_takes_one_line_and_leaves_the_rest_to_the_command():
-    assert subprocess.run([*running.GATE, "cat"], input=b"\nrest", capture_output=True, check=True).stdout == b"rest"
-    assert subprocess.run([*running.GATE, "echo", "ran"], input=b"", capture_output=True, check=False).stdout == b""
+    assert (
+        subprocess.run([*run_command.GATE, "cat"], input=b"\nrest", capture_output=True, check=True).stdout == b"rest"
+    )
+    assert subprocess.run([*run_command.GATE, "echo", "ran"], input=b"", capture_output=True, check=False).stdout == b""
 
 
 def test_an_exec_gets_its_folder_and_variables_as_they_were_typed():
-    asked = executing.Exec("web", ["sh", "-c", "pwd; echo $A"], workdir="/", environment={"A": "$(x) y"})
-    assert subprocess.check_output(executing.wrapped(asked), text=True) == "/\n$(x) y\n"
+    asked = exec_command.Exec("web", ["sh", "-c", "pwd; echo $A"], workdir="/", environment={"A": "$(x) y"})
+    assert subprocess.check_output(exec_command.wrapped(asked), text=True) == "/\n$(x) y\n"
 
 
 def test_a_user_is_looked_up_in_the_container():
     passwd, groups = "www:x:33:34::/home/www:/bin/sh", "staff:x:50:"
-    assert executing.account_of("33", passwd, groups) == executing.Account(33, 34, "www", "/home/www")
-    assert executing.account_of("7:staff", passwd, groups) == executing.Account(7, 50)
+    assert exec_command.account_of("33", passwd, groups) == exec_command.Account(33, 34, "www", "/home/www")
+    assert exec_command.account_of("7:staff", passwd, groups) == exec_command.Account(7, 50)
     with pytest.raises(UserError, match="no user 'ww'"):
-        executing.account_of("ww", passwd, groups)
+        exec_command.account_of("ww", passwd, groups)
 
 
 @pytest.mark.parametrize(
@@ -147,7 +149,7 @@ def test_a_large_folder_is_not_copied_to_a_node(tmp_path):
     (tmp_path / "film").touch()
     os.truncate(tmp_path / "film", local_paths.MAX_BYTES + 1)
     with pytest.raises(UserError, match="has more than"):
-        running.check(running.Run("web", volumes=[f"{tmp_path}:/in"]))
+        run_command.check(run_command.Run("web", volumes=[f"{tmp_path}:/in"]))
 
 
 def test_an_attached_up_ends_with_the_code_of_a_container_that_has_ended_since():
@@ -176,10 +178,10 @@ async def test_a_run_without_a_shell_fails_if_its_input_breaks_off(monkeypatch, 
         yield b"done"
 
     failure = errors.from_document({"message": "the attach has failed"}, code)
-    monkeypatch.setattr(running, "started", AsyncMock(return_value={"running": {}}))
+    monkeypatch.setattr(run_command, "started", AsyncMock(return_value={"running": {}}))
     monkeypatch.setattr(remote_command, "attach", AsyncMock(side_effect=failure))
     client, pod = Mock(namespace="p"), {"metadata": {"name": "run"}, "spec": {"containers": [{"name": "db"}]}}
     client.api.stream = lines
     # The node answers 400 for a command that has ended before anybody could attach.
     with contextlib.nullcontext() if code == 400 else pytest.raises(errors.StatusError, match="attach has failed"):
-        await running._run_plainly(client, pod, AsyncMock(), remote_command.Streams(len, len, lines()), Mock())
+        await run_command._run_plainly(client, pod, AsyncMock(), remote_command.Streams(len, len, lines()), Mock())

@@ -95,6 +95,8 @@ def test_a_container_that_is_about_to_start_is_no_news(capsys):
 def test_only_the_named_service_is_built(tmp_path, monkeypatch):
     (tmp_path / "compose.yaml").write_text("services: {a: {build: .}, b: {build: .}}")
     built = []
-    monkeypatch.setattr("kybern.admin.compose.building.build_images", lambda builds, _: built.extend(builds))
+    monkeypatch.setattr(
+        "kybern.admin.compose.images.docker_builds.build_images", lambda builds, _: built.extend(builds)
+    )
     assert run(["compose", "build", "--no-cache", "b"]) == 0
     assert [(each.service, each.arguments[0]) for each in built] == [("b", "--no-cache")]

@@ -1,0 +1,135 @@
+"""Reads the secrets and configs that a site names: its users, its certificate and its page.
+
+Methods raise ValueError with a text that holds nothing of a secret.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from base64 import b64encode
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+import msgspec
+
+from kybern.admin.compose import naming, ownership
+from kybern.admin.compose.convert.service.config_objects import content_object, content_of
+from kybern.admin.compose.convert.storage.volumes import contents_of
+from kybern.admin.compose.load.definitions import declared_name, is_external
+from kybern.admin.compose.load.fields import Fields
+from kybern.admin.compose.load.project import Project, did_you_mean
+from kybern.admin.compose.load.yaml_tags import decode_text
+from kybern.admin.compose.notes import Notes
+from kybern.api.helpers import htpasswd
+from kybern.api.helpers.ingress_annotations import MAX_PAGE_BYTES
+from kybern.api.types import Secret
+from kybern.document import Document
+
+# A hash that the proxy cannot check must be refused, and not be taken for a password.
+_LIKE_A_HASH = re.compile(r"\$+(?:apr1|[0-9][a-z]?|y|argon2[a-z]*)\$|\{S?SHA\}")
+
+
+class _MissingError(ValueError):
+    """This computer lacks the file or the variable."""
+
+
+@dataclass
+class SiteFiles:
+    """Collects the Secrets that the routes need. `applied` has the project's objects in the cluster."""
+
+    project: Project
+    applied: Mapping[tuple[str, str], ownership.Document]
+    notes: Notes
+    secrets: dict[str, Document] = field(default_factory=dict)
+
+    def users(self, name: str) -> str:
+        """The name of the Secret with these users."""
+        if external := self._external(name, "an htpasswd file in the key auth"):
+            return external
+        secret = self._name("users", name)
+        text = self._text_or_applied(name, secret, "auth")
+        document = content_object("Secret", secret, {"auth": _hashed(text).encode()})
+        htpasswd.users_of(document["data"], by_key=False)
+        return self._keep(document)
+
+    def certificate(self, chain: str, key: str) -> tuple[str, list[str] | None]:
+        """The name of the Secret with a certificate, and the names that this is for, if they are known."""
+        from kybern import tls_secrets  # noqa: PLC0415 - few projects need its library
+
+        if external := self._external(chain, "the keys tls.crt and tls.key"):
+            return external, None
+        secret = self._name("certificate", chain)
+        texts = {part: self._text_or_applied(n, secret, part) for part, n in (("tls.crt", chain), ("tls.key", key))}
+        if "BEGIN CERTIFICATE" not in texts["tls.crt"]:
+            raise ValueError(f"the secret {chain} has no certificate in the format PEM")
+        if "PRIVATE KEY" not in texts["tls.key"] or "ENCRYPTED" in texts["tls.key"]:
+            raise ValueError(f"the secret {key} has no private key without a passphrase; name one with `key:`")
+        document = content_object("Secret", secret, {part: text.encode() for part, text in texts.items()})
+        pem = tls_secrets.key_pair_pem(msgspec.convert({**document, "metadata": {"name": key}}, Secret))
+        return self._keep({**document, "type": "kubernetes.io/tls"}), tls_secrets.certificate_names(pem)
+
+    def page(self, name: str) -> str:
+        """The text of a page."""
+        text = self._text("configs", name)
+        if not 0 < (size := len(text.encode())) <= MAX_PAGE_BYTES:
+            raise ValueError(f"the config {name} must have 1 to {MAX_PAGE_BYTES} bytes, and has {size}")
+        return text
+
+    def _name(self, kind: str, name: str) -> str:
+        # Projects may share a namespace.
+        return f"https-{kind}-{naming.label(name)}.{self.project.name}"
+
+    def _keep(self, document: Document) -> str:
+        name: str = document["metadata"]["name"]
+        if self.secrets.setdefault(name, document) != document:
+            raise ValueError(f"two different secrets would both be the Secret {name}; rename one of them")
+        return name
+
+    def _external(self, name: str, contents: str) -> str:
+        if not is_external("secrets", name, definition := self.project.secrets.get(name)):
+            return ""
+        label = naming.label(declared_name(name, definition))
+        self.notes.add(
+            "", f"secrets.{name}", f"it is external: the namespace must have a Secret {label} with {contents}"
+        )
+        return label
+
+    def _text_or_applied(self, name: str, secret: str, key: str) -> str:
+        try:
+            return self._text("secrets", name)
+        except _MissingError as error:
+            # Secrets are rarely in git, so a colleague's checkout lacks them.
+            if (contents := content_of(self.applied.get(("Secret", secret), {}), key)) is None:
+                raise
+            self.notes.add("", f"secrets.{name}", f"{error}; the Secret keeps the contents that it has in the cluster")
+            return contents.decode(errors="replace")
+
+    def _text(self, part: str, name: str) -> str:
+        definitions = getattr(self.project, part)
+        if name not in definitions:
+            # The value is not repeated, because it may be the password itself.
+            example = f"`{part}: {{NAME: {{file: ./FILE}}}}`"
+            raise ValueError(f"it must be the NAME of a top-level {example}{did_you_mean(name, definitions)}")
+        contents, _, missing = contents_of(self.project, Fields(definitions[name], f"{part}.{name}"), part)
+        if contents is None:
+            raise _MissingError(missing)
+        return re.sub(r"\r\n?", "\n", decode_text(contents, f"{part}.{name}"))
+
+
+def _hashed(text: str) -> str:
+    """An htpasswd file. Its hashes have no salt, so that an unchanged file changes nothing."""
+    users: dict[str, str] = {}
+    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+        if not line or line.startswith("#"):
+            continue
+        user, _, password = map(str.strip, line.partition(":"))
+        if not password:
+            raise ValueError(f"line {number} of the secret must be USER:PASSWORD")
+        if user in users:
+            raise ValueError(f"line {number} of the secret repeats a user")
+        digest = hashlib.sha1(password.encode(), usedforsecurity=False).digest()
+        users[user] = password if _LIKE_A_HASH.match(password) else f"{{SHA}}{b64encode(digest).decode()}"
+    if not users:
+        raise ValueError("the secret needs a line USER:PASSWORD")
+    return "\n".join(f"{user}:{hashed}" for user, hashed in users.items())

@@ -1,0 +1,33 @@
+"""Converts `x-kybern.autoheal`, which restarts a container that has turned unhealthy."""
+
+from __future__ import annotations
+
+import copy
+import math
+
+from kybern.admin.compose.convert.service.pod_builder import PodBuilder
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.load import extension
+from kybern.admin.compose.load.definitions import fields_of, labels_of
+from kybern.admin.compose.notes import Inherited
+
+
+def read(pod: PodBuilder) -> None:
+    """Repeat the container's readiness probe as a liveness probe, if the file asks for that.
+
+    Raises:
+        ComposeError: when the file has no health check to repeat.
+    """
+    project = pod.building.project
+    own = extension.of_service(project, pod.service)
+    if "autoheal" not in own and labels_of(project, pod.service).get("autoheal", "").lower() == "true":
+        advice = "write `x-kybern: {autoheal: true}` here, and remove the service that runs autoheal"
+        pod.note("labels", Inherited(f"autoheal has no effect. To restart an unhealthy container, {advice}"))
+    if not own.flag("autoheal"):
+        return
+    if (probe := pod.container.get("readinessProbe")) is None:
+        raise ComposeError(f"{own.path}.autoheal needs a `healthcheck` with a `test` in the file")
+    start = fields_of(project, pod.service).section("healthcheck").duration("start_period") or 0
+    # Docker's first check comes after one interval. An earlier one would end a start that Docker has waited for.
+    delay = math.ceil(start) + probe["periodSeconds"]
+    pod.container["livenessProbe"] = {**copy.deepcopy(probe), "initialDelaySeconds": delay}

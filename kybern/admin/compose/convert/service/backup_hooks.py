@@ -1,0 +1,37 @@
+"""Converts `x-kybern.backup`: what happens in a service's container around the backup of its volumes."""
+
+from __future__ import annotations
+
+import json
+
+from kybern.admin.compose.convert.service.pod_builder import PodBuilder
+from kybern.admin.compose.load import extension, schema
+from kybern.api.helpers.backups import volume_transfers
+
+_MAX_TIMEOUT = 3600
+
+
+def read(pod: PodBuilder) -> None:
+    """Add the pod's annotations for backups.
+
+    Raises:
+        ComposeError: naming the key that is wrong.
+    """
+    backup = extension.of_service(pod.building.project, pod.service).section("backup")
+    extension.require_known_keys(backup, schema.BACKUP)
+    annotations = {}
+    for key, annotation in (("pre", volume_transfers.PRE_HOOK), ("post", volume_transfers.POST_HOOK)):
+        is_list = isinstance(backup.left().get(key), list)
+        if words := backup.texts(key):
+            annotations[annotation] = json.dumps(words) if is_list else words[0]
+    is_given = backup.left().get("pause") is not None
+    if (pause := backup.flag("pause")) or is_given:
+        annotations[volume_transfers.PAUSE] = "true" if pause else "false"
+    if (timeout := backup.duration("timeout")) is not None:
+        if not 1 <= timeout <= _MAX_TIMEOUT:
+            raise backup.wrong("timeout", f"{timeout:g}s", "a duration from 1s to 1h")
+        annotations[volume_transfers.HOOK_TIMEOUT] = f"{timeout:g}s"
+    if annotations:
+        pod.annotations |= {**annotations, volume_transfers.HOOK_CONTAINER: pod.label}
+        if not pod.keeps and not pod.anonymous:
+            pod.note("x-kybern.backup", "the service writes to no volume, and only volumes are backed up")

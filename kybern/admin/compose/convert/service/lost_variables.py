@@ -1,0 +1,40 @@
+"""Stops an apply that would take variables from a service only because this computer lacks them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from kybern.admin.compose.convert.service.pod_builder import PodBuilder
+from kybern.admin.compose.notes import Blocker
+from kybern.document import Document
+from kybern.formatting import several
+
+
+def check(pod: PodBuilder, values: Mapping[str, str | None], absent_files: Sequence[str]) -> None:
+    """Add a note that blocks for each such loss. In `values`, None is a variable that the shell does not have."""
+    present = list(_present_variables(pod))
+    if absent_files and (lost := [entry["name"] for entry in present if entry["name"] not in values]):
+        problem = f"without {several(absent_files)}, the service would lose {several(lost)}"
+        pod.note("env_file", Blocker(f"{problem}. Get the file, or take it out of `env_file`"))
+    # Leaving a variable unset is a usual way to switch an option off, so only secret variables count.
+    secrets = [entry["name"] for entry in present if "valueFrom" in entry and entry["name"] in values]
+    missing = pod.building.project.missing
+    not_passed = [name for name in secrets if values[name] is None]
+    emptied = [name for name in secrets if missing and values[name] == ""]
+    if lost := [*emptied, *not_passed]:
+        unset = ", ".join(sorted({*(missing if emptied else ()), *not_passed}))
+        advice = f"Set these variables in the shell or in .env, where an empty value counts too: {unset}"
+        pod.note("environment", Blocker(f"the service would lose {several(lost)}. {advice}"))
+
+
+def _present_variables(pod: PodBuilder) -> Iterator[Document]:
+    """The entries of `env` that the service's container has in the cluster, or had before `down` or in the parent."""
+    settings = pod.building.settings
+    for documents in (settings.applied.values(), settings.mounted.last_workloads, settings.parents_workloads):
+        specs = (document.get("spec", {}).get("template", {}).get("spec", {}) for document in documents)
+        containers = (each for spec in specs for each in (*spec.get("initContainers", ()), *spec.get("containers", ())))
+        if own := [
+            each for each in containers if settings.mounted.renamed.get(each["name"], each["name"]) == pod.label
+        ]:
+            yield from own[0].get("env", ())
+            return

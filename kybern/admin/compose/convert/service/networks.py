@@ -1,0 +1,414 @@
+"""Service names, published ports and network isolation.
+
+Each service name becomes a headless Service. A second Service gives the name an address that outlives the pods, and
+leads to them on every port, healthy or not. Nodes that cannot route such an address answer with the pods' own.
+Published ports get further Services, on the hosts' addresses.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.convert.service.pod_builder import PodBuilder, ProjectBuilder
+from kybern.admin.compose.convert.service.workload import is_single
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.load.definitions import declared_name, is_external
+from kybern.admin.compose.load.fields import Fields
+from kybern.admin.compose.load.project import Project
+from kybern.admin.compose.load.short_syntax import PORT_CHOICE
+from kybern.admin.compose.notes import Remark
+from kybern.api import wellknown
+from kybern.api.helpers import docker_network
+from kybern.api.syntax import names
+from kybern.document import Document
+
+KIND = "Network"
+_LOCALHOST = ("127.0.0.1", "localhost")
+_STABLE_SUFFIX = "stable-ip"
+# The API requires a port of a Service that has an address. This is the discard port.
+_PLACEHOLDER_PORT = {"name": "all", "port": 9, "protocol": "UDP"}
+_DEFAULT = "default"
+_OFF = ("false", "0")
+# Beyond this, published ports get no node ports: a Service may have only 120, and load balancers on nodes need none.
+_MANY_PORTS = 120
+_DNS_NAME = re.compile(r"[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
+_ONE_NETWORK = Remark("pods have one interface, on the cluster's network")
+_NO_ADDRESSES = Remark("pods have addresses of the cluster's network")
+_ATTACHMENT_NOTES: Mapping[str, str] = {
+    **dict.fromkeys(("priority", "gw_priority", "interface_name", "driver_opts"), _ONE_NETWORK),
+    **dict.fromkeys(("mac_address", "link_local_ips"), "pods have addresses of their own"),
+}
+_DEFINITION_NOTES: Mapping[str, str] = {
+    **dict.fromkeys(("ipam", "enable_ipv4", "enable_ipv6"), _NO_ADDRESSES),
+    "name": "",
+    "attachable": Remark("other projects join a network by its `name`"),
+    "labels": Remark("a network is no object here"),
+    "internal": "",
+}
+_BRIDGE = "com.docker.network.bridge."
+_BRIDGE_OPTIONS = tuple(_BRIDGE + name for name in ("enable_icc", "enable_ip_masquerade", "host_binding_ipv4"))
+
+
+@dataclass
+class Network:
+    """A service's network settings."""
+
+    # Ports of the container: number and protocol.
+    ports: dict[tuple[int, str], None] = field(default_factory=dict)
+    # Published ports with their external port; None for any.
+    published: list[tuple[int, str, int | None]] = field(default_factory=list)
+    # The same for ports that are published only on 127.0.0.1.
+    on_localhost: list[tuple[int, str, int | None]] = field(default_factory=list)
+    aliases: list[str] = field(default_factory=list)
+    networks: list[str] = field(default_factory=list)
+    # Names for other services that this one uses.
+    links: dict[str, str] = field(default_factory=dict)
+    # Ports of the container that are published on its own node.
+    on_host: list[tuple[int, str]] = field(default_factory=list)
+    # Whether it has no way in or out but its networks, and whether a port is bound to one address only.
+    internal: bool = False
+    bound: bool = False
+    # Whether its name has an address of its own, in place of those of its pods.
+    stable: bool = False
+
+
+def read(pod: PodBuilder) -> Network:
+    """Read the fields that concern the network."""
+    network = Network()
+    mode = pod.fields.text("network_mode") or pod.fields.text("net") or ""
+    if mode == "host":
+        pod.spec |= {"hostNetwork": True, "dnsPolicy": "ClusterFirstWithHostNet"}
+    elif mode not in ("", "bridge", "default", "none"):
+        # It is how a service is confined to a VPN.
+        pod.refuse("network_mode", f"{mode}: name a service of this apply, as service:NAME")
+    _names(pod, network)
+    if mode not in ("host", "none"):
+        network.stable = _endpoint_mode(pod) == "vip"
+        pod.annotations[docker_network.DOCKER_DNS] = "true"
+    if mode == "none":
+        network.networks = []
+    pod.labels |= _shared_labels(pod, network)
+    network.internal = mode != "host" and all(_is_internal(pod.building, name) for name in network.networks)
+    for port in pod.fields.sections("ports"):
+        _port(pod, port, network, host_network=mode == "host")
+    for text in pod.fields.texts("expose"):
+        first, _, protocol = text.partition("/")
+        low, _, high = first.partition("-")
+        if not low.isdecimal() or (high and not high.isdecimal()) or not 0 < int(low) <= int(high or low) <= 65535:
+            raise ComposeError(f"{pod.fields.path}.expose: {text!r} is not a port")
+        if int(high or low) - int(low) < 100:
+            network.ports |= {(n, (protocol or "tcp").upper()): None for n in range(int(low), int(high or low) + 1)}
+        else:
+            pod.remark("expose", f"{text} is not listed in the pod; other services reach every port anyway")
+    if ports := network.ports:
+        pod.container.setdefault("ports", [])
+        declared_ports = {(p["containerPort"], p["protocol"]) for p in pod.container["ports"]}
+        pod.container["ports"] += [
+            {"containerPort": n, "protocol": p} for n, p in ports if (n, p) not in declared_ports
+        ]
+    return network
+
+
+def _endpoint_mode(pod: PodBuilder) -> str:
+    deploy = pod.fields.section("deploy")
+    mode = deploy.text("endpoint_mode") or "vip"
+    if mode not in ("vip", "dnsrr"):
+        raise deploy.wrong("endpoint_mode", mode, "vip or dnsrr")
+    pod.fields.put("deploy", deploy.left())
+    return mode
+
+
+def take_host_gateways(pod: PodBuilder) -> None:
+    """Take those entries out of `extra_hosts` that stand for the host. Only the pod's node knows that address."""
+    entries = pod.fields.texts("extra_hosts")
+    gateways = [entry for entry in entries if entry.endswith("=host-gateway")][: docker_network.MAX_NAMES]
+    if pod.building.project.services[pod.service].get("network_mode") in ("host", "none"):
+        gateways = []
+    if gateways:
+        pod.annotations[docker_network.HOST_GATEWAY_NAMES] = ",".join(entry.partition("=")[0] for entry in gateways)
+    pod.fields.put("extra_hosts", [entry for entry in entries if entry not in gateways])
+
+
+def note_definitions(building: ProjectBuilder) -> None:
+    """Name what the file's `networks:` say and the cluster's network does not do."""
+    for name in building.project.networks:
+        definition, path = _definition(building, name), f"networks.{name}"
+        if definition.external():
+            if not shared_label(building.project, name):
+                building.notes.add("", path, "it is one of Docker's own networks; write `network_mode` instead")
+            continue
+        if (driver := definition.text("driver") or "bridge") not in ("bridge", "overlay"):
+            building.notes.add("", f"{path}.driver", f"{driver}: pods are on the cluster's network instead")
+        if options := sorted(definition.pairs("driver_opts").keys() - _BRIDGE_OPTIONS):
+            text = Remark(f"{', '.join(options)}: the cluster's network has settings of its own")
+            building.notes.add("", f"{path}.driver_opts", text)
+        building.notes.leftovers("", definition, _DEFINITION_NOTES, f"{path}.")
+
+
+def shared_label(project: Project, key: str) -> str:
+    """The label of a network that other projects can be on, because it is external or has a name. Otherwise empty."""
+    definition = project.networks.get(key)
+    name = declared_name(key if is_external("networks", key, definition) else "", definition)
+    if name in ("", "host", "none"):
+        return ""
+    return naming.SHARED_NETWORK + (naming.label(name) if "/" in name or names.qualified(name) else name)
+
+
+def external(project: Project) -> list[tuple[str, str]]:
+    """The networks that the file declares external, by their labels, as entries of `ConvertedProject.external`."""
+    keys = (key for key, definition in project.networks.items() if is_external("networks", key, definition))
+    return [(KIND, shared_label(project, key)) for key in keys]
+
+
+def _shared_labels(pod: PodBuilder, network: Network) -> dict[str, str]:
+    return {label: "true" for name in network.networks if (label := shared_label(pod.building.project, name))}
+
+
+def _definition(building: ProjectBuilder, name: str) -> Fields:
+    return Fields(building.project.networks.get(name), f"networks.{name}")
+
+
+def _bridge_option(building: ProjectBuilder, name: str, option: str) -> str:
+    options = _definition(building, name).pairs("driver_opts")
+    return (options.get(_BRIDGE + option) or "").lower()
+
+
+def _is_internal(building: ProjectBuilder, name: str) -> bool:
+    return (
+        _definition(building, name).flag("internal") or _bridge_option(building, name, "enable_ip_masquerade") in _OFF
+    )
+
+
+def _port(pod: PodBuilder, port: Fields, network: Network, *, host_network: bool) -> None:
+    target, published = port.whole("target"), port.whole("published")
+    protocol, address = (port.text("protocol") or "tcp").upper(), port.text("host_ip") or ""
+    mode = port.text("mode") or "ingress"
+    if choice := port.text(PORT_CHOICE):
+        pod.remark("ports", f"{target} is published on {published}, the first of {choice}")
+    unnamed = Remark("ports are named after their protocol and number")
+    pod.building.notes.leftovers(pod.service, port, {"name": unnamed, "app_protocol": unnamed}, "ports.")
+    if not target or protocol not in ("TCP", "UDP", "SCTP") or mode not in ("ingress", "host"):
+        raise ComposeError(f"{port.path} must have a target, and tcp or udp as its protocol")
+    network.ports[target, protocol] = None
+    unpublished = f"{target} is not published" + (f" on {published}" if published else "")
+    if host_network:
+        pod.remark("ports", f"{unpublished}: it is on the host's network")
+        return
+    defaults = (_bridge_option(pod.building, name, "host_binding_ipv4") for name in network.networks)
+    address = address or next(filter(None, defaults), "")
+    if network.internal:
+        pod.note("ports", f"{unpublished}: the service has no network that leads outside")
+        return
+    bound = address not in ("", "0.0.0.0", "::")
+    network.bound |= bound
+    # A copy publishes nothing, and has said so.
+    if bound and pod.building.settings.mounted.record.original:
+        return
+    if bound and not (address in _LOCALHOST and published and protocol != "SCTP"):
+        way = f"kubectl port-forward --namespace={pod.building.namespace} {{}} {published or target}:{target}"
+        kind = f"service/{pod.label}"
+        pod.note("ports", f"{target} is bound to {address}, so it is not published; reach it with `{way.format(kind)}`")
+        return
+    others = network.on_localhost if bound else network.published
+    if mode == "host" and published and not bound:
+        entry = {"containerPort": target, "hostPort": published, "protocol": protocol}
+        pod.container.setdefault("ports", []).append(entry)
+        network.on_host.append((target, protocol))
+    elif published and any(t != target and (p, o) == (protocol, published) for t, p, o in others):
+        pod.note("ports", f"{target} is not published: {published} leads to another port")
+    elif (target, protocol, published) not in others:
+        others.append((target, protocol, published))
+
+
+def _names(pod: PodBuilder, network: Network) -> None:
+    """Read the service's aliases and networks."""
+    if name := pod.fields.text("container_name"):
+        network.aliases.append(name)
+    if name := pod.building.project.services[pod.service].get("hostname"):
+        network.aliases.append(str(name))
+    declared = pod.building.project.networks
+    for name, entry in pod.fields.named("networks").items():
+        if name not in declared and name != _DEFAULT:
+            raise ComposeError(f"{pod.fields.path}.networks: the file has no network {name}")
+        network.networks.append(name)
+        network.aliases += entry.texts("aliases")
+        if addresses := ", ".join(filter(None, (entry.text("ipv4_address"), entry.text("ipv6_address")))):
+            pod.note("networks", f"{addresses}: pods have no fixed addresses; use the name {pod.service}")
+        pod.building.notes.leftovers(pod.service, entry, _ATTACHMENT_NOTES, "networks.")
+    network.networks = network.networks or [_DEFAULT]
+    for link in pod.fields.texts("links"):
+        service, _, alias = link.partition(":")
+        if service not in pod.building.project.services:
+            pod.note("links", f"there is no service {service} in this apply")
+        elif alias and alias != service:
+            network.links[alias] = service
+    if pod.label != pod.service:
+        pod.remark("name", f"its objects are called {pod.label}; both names resolve")
+
+
+def _owners(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) -> dict[str, list[str]]:
+    """The services that each DNS name leads to."""
+    owners = {pod.label: [service] for service, pod in pods.items()}
+    labels = set(owners)
+    for service, network in networks.items():
+        links = [alias for other in networks.values() for alias, target in other.links.items() if target == service]
+        for name, alias in {alias.lower(): alias for alias in (service, *network.aliases, *links)}.items():
+            if name == pods[service].label:
+                continue
+            if name in labels:
+                pods[service].note("networks", f"{alias!r} leads only to the service of that name")
+            elif not _DNS_NAME.fullmatch(name):
+                pods[service].note("networks", f"{alias!r} is not a valid DNS name: reach it as {pods[service].label}")
+            else:
+                owners.setdefault(name, []).append(service)
+    return owners
+
+
+def services(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) -> Iterable[Document]:
+    """The Services of all names, and those of published ports."""
+    owners = _owners(networks, pods)
+    # A name that no Service can have is an annotation of one that leads to the same pods.
+    further: dict[str, list[str]] = {}
+    for name in sorted(name for name in owners if names.label_1035(name)):
+        owning = owners.pop(name)
+        shared = f"{naming.label(name)}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
+        label = pods[owning[0]].label if len(owning) == 1 else shared
+        owners.setdefault(label, owning)
+        further.setdefault(label, []).append(name)
+    for service, pod in pods.items():
+        # Compose gives this name to a service's first container.
+        project = pod.building.project
+        container = f"{project.variables.get('COMPOSE_PROJECT_NAME', project.name)}-{service}-1".lower()
+        if not project.services[service].get("container_name") and _DNS_NAME.fullmatch(container):
+            further.setdefault(pod.label, []).append(container)
+        if hostname := _lasting_hostname(pod):
+            further.setdefault(pod.label, []).append(hostname)
+    for name, owning in sorted(owners.items()):
+        if len(owning) > 1:
+            # Several services share this name, so select their pods by a label.
+            for service in owning:
+                pods[service].labels[f"{naming.ALIAS}{name}"] = "true"
+        selector = {f"{naming.ALIAS}{name}": "true"} if len(owning) > 1 else {naming.SERVICE: pods[owning[0]].label}
+        # `kubectl port-forward service/NAME` knows only the ports that are listed here.
+        exposed = {port for service in owning if (image := pods[service].image) for port in image.ports}
+        ports = sorted(exposed | {port for service in owning for port in networks[service].ports})
+        spec: Document = {"clusterIP": "None", "publishNotReadyAddresses": True}
+        if ports:
+            spec["ports"] = [_entry(number, protocol) for number, protocol in ports]
+        annotations = {wellknown.DNS_NAMES: ",".join(further[name])} if name in further else {}
+        if len(owning) <= docker_network.MAX_NAMES and all(networks[service].stable for service in owning):
+            stable = (_free_name(f"{pods[service].label}-{_STABLE_SUFFIX}", owners) for service in owning)
+            annotations[docker_network.STABLE_ADDRESSES] = ",".join(stable)
+        document = _service(name, selector, spec, annotations)
+        shared_labels = {k: v for each in owning for k, v in _shared_labels(pods[each], networks[each]).items()}
+        document["metadata"]["labels"] = {docker_network.INGRESS_READY_ONLY: "true", **shared_labels}
+        yield document
+    for service, network in networks.items():
+        yield from _addresses(pods[service].label, network, owners)
+
+
+def _lasting_hostname(pod: PodBuilder) -> str:
+    """The host name of a single container with data, unless the file names one.
+
+    Docker resolves every container's host name, and programs such as Kafka send their clients there.
+    """
+    if not (pod.keeps or pod.anonymous) or not is_single(pod) or pod.spec.keys() & {"hostname", "hostNetwork"}:
+        return ""
+    return pod.building.settings.mounted.record.hostnames.get(pod.label) or f"{pod.label}-0"
+
+
+def _addresses(label: str, network: Network, taken: Collection[str]) -> Iterable[Document]:
+    """The Services of a service's stable address and of its published ports."""
+    selector = {naming.SERVICE: label}
+    if network.stable:
+        spec: Document = {"publishNotReadyAddresses": True, "ports": [dict(_PLACEHOLDER_PORT)]}
+        yield _service(
+            _free_name(f"{label}-{_STABLE_SUFFIX}", taken), selector, spec, {docker_network.ALL_PORTS: "true"}
+        )
+    for kind, suffix, ports in (
+        ("LoadBalancer", "published", [port for port in network.published if port[2] is not None]),
+        ("NodePort", "any-port", [port for port in network.published if port[2] is None]),
+        ("ClusterIP", "localhost", network.on_localhost),
+    ):
+        if ports:
+            entries = [{**_entry(outer or number, protocol), "targetPort": number} for number, protocol, outer in ports]
+            spec = {"type": kind, "ports": entries}
+            if kind == "LoadBalancer" and len(entries) > _MANY_PORTS:
+                spec["allocateLoadBalancerNodePorts"] = False
+            annotations = {} if kind == "NodePort" else {docker_network.LOCALHOST: "true"}
+            yield _service(_free_name(f"{label}-{suffix}", taken), selector, spec, annotations)
+
+
+def _free_name(name: str, taken: Collection[str]) -> str:
+    """The name, or a similar one if a service or an alias has it."""
+    return f"{name[:54]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}" if name in taken else name
+
+
+def _entry(number: int, protocol: str) -> Document:
+    return {"name": f"{protocol.lower()}-{number}", "port": number, "protocol": protocol}
+
+
+def _service(name: str, selector: Mapping[str, str], spec: Document, annotations: Mapping[str, str]) -> Document:
+    metadata = {"name": name, **({"annotations": dict(annotations)} if annotations else {})}
+    return {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {**spec, "selector": dict(selector)}}
+
+
+def policies(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) -> Iterable[Document]:
+    """Isolate services that share no network. Empty if all are on the same networks, and nothing else restricts."""
+    names = sorted({name for network in networks.values() for name in network.networks})
+    silent = {n for n in names for pod in pods.values() if _bridge_option(pod.building, n, "enable_icc") in _OFF}
+    separated = len({frozenset(n.networks) for n in networks.values()}) > 1
+    if not (separated or silent or any(n.internal or n.bound for n in networks.values())):
+        return
+    building = next(iter(pods.values())).building
+    project, own = building.project, _own_names(building, names)
+    labels = {name: {f"{naming.NETWORK}{own[name]}": "true"} for name in names}
+    peers = {name: _peers(labels[name], shared_label(project, name)) for name in names if name not in silent}
+    for name in names:
+        policy = _policy(f"network-{own[name]}", labels[name], [{"from": peers[name]}] if name in peers else [])
+        # Docker's host reaches every container. The Ingress proxy and ports on localhost connect from any node.
+        policy["metadata"]["annotations"] = {docker_network.ADMIT_NODES: "true"}
+        yield policy
+    for service, network in networks.items():
+        label = {naming.SERVICE: pods[service].label}
+        for name in network.networks:
+            pods[service].labels |= labels[name]
+        if ports := [*((target, protocol) for target, protocol, _ in network.published), *network.on_host]:
+            published: list[Document] = [{"port": target, "protocol": protocol} for target, protocol in ports]
+            yield _policy(f"published-{pods[service].label}", label, [{"ports": published}])
+        if network.internal:
+            egress = [{"to": peers[name]} for name in network.networks if name in peers]
+            yield _policy(f"internal-{pods[service].label}", label, [], egress)
+            yield _policy(f"one-off-{pods[service].label}", {naming.ONE_OFF: pods[service].label}, [], egress)
+
+
+def _own_names(building: ProjectBuilder, keys: Collection[str]) -> dict[str, str]:
+    """What the labels and policies of networks are called. Projects in one namespace each have their own `default`."""
+    project = building.project.name
+    # Legacy (0.3.0): it did not keep them apart, and its pods have the short labels.
+    is_legacy = any(("NetworkPolicy", f"network-{naming.label(key)}") in building.settings.applied for key in keys)
+    prefix = "" if building.namespace == project or is_legacy else f"{project}-"
+    return {key: naming.label(prefix + key) for key in keys}
+
+
+def _peers(own: Mapping[str, str], shared: str) -> list[Document]:
+    """The pods on a network: the project's, and on a shared one those of each namespace that is allowed onto it."""
+    peers: list[Document] = [{"podSelector": {"matchLabels": dict(own)}}]
+    if shared:
+        selector = {"matchLabels": {shared: "true"}}
+        peers += [{"podSelector": selector}, {"namespaceSelector": selector, "podSelector": selector}]
+    return peers
+
+
+def _policy(
+    name: str, selector: Mapping[str, str], ingress: list[Document], egress: list[Document] | None = None
+) -> Document:
+    # Empty lists are not stored, so each apply would count as a change.
+    rules = {key: value for key, value in (("ingress", ingress), ("egress", egress)) if value}
+    types = ["Ingress"] if egress is None else ["Ingress", "Egress"]
+    spec = {"podSelector": {"matchLabels": dict(selector)}, "policyTypes": types, **rules}
+    return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec}

@@ -1,0 +1,199 @@
+"""Mutable state for building a pod from a service."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from kybern.admin.compose.convert.https_choices import HttpsChoices
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.inspected import InspectedImage
+from kybern.admin.compose.load.fields import Fields
+from kybern.admin.compose.load.project import Project
+from kybern.admin.compose.mounted import Mounted
+from kybern.admin.compose.notes import Blocker, Notes, Remark
+from kybern.admin.compose.policy import COMPOSE, Policy
+from kybern.api.helpers.pods.docker_extras import FileAttributes, Owner
+from kybern.api.helpers.pods.image_facts import ImageFacts
+from kybern.api.helpers.pods.like_docker import ContainerRequest, DevicePermissions, TmpfsOptions
+from kybern.api.syntax import names
+from kybern.api.wellknown import COMPOSE_VOLUME_SIZE
+from kybern.document import Document
+from kybern.struct import replace
+
+# The API's object size limit, minus overhead.
+MAX_CONTENT_BYTES = 1_000_000
+
+
+@dataclass(frozen=True)
+class ConvertOptions:
+    """Conversion options from the command line, and what the cluster has already."""
+
+    # The node with the host folders.
+    folders_on: str = ""
+    volume_size: str = COMPOSE_VOLUME_SIZE
+    # Whether images are going to be built and pushed.
+    build: bool = False
+    # Whether a service with `build:` runs its `image:` instead, once the project has pulled that.
+    prefers_pulled: bool = False
+    # The absolute paths of the host that the user wants the services to run without.
+    skipped: frozenset[str] = frozenset()
+    mounted: Mounted = field(default_factory=Mounted)
+    # By absolute path of the host, what the user wants it to become: `data`, `files` or `NODE:PATH`.
+    chosen: Mapping[str, str] = field(default_factory=dict)
+    # What nodes have reported about the images, by the DNS label of the service.
+    images: Mapping[str, InspectedImage] = field(default_factory=dict)
+    https: HttpsChoices = field(default_factory=HttpsChoices)
+    # The project's objects in the cluster, by kind and name.
+    applied: Mapping[tuple[str, str], Mapping[str, Any]] = field(default_factory=dict)
+    # The workloads of the project that this one is renamed or copied from.
+    parents_workloads: Sequence[Mapping[str, Any]] = ()
+    policy: Policy = COMPOSE
+
+
+@dataclass
+class ProjectBuilder:
+    """A project that is being converted."""
+
+    project: Project
+    namespace: str
+    settings: ConvertOptions
+    notes: Notes
+    # The DNS labels of its services.
+    labels: Mapping[str, str]
+    # ConfigMaps, Secrets and claims by kind and name: several services may use one.
+    objects: dict[tuple[str, str], Document] = field(default_factory=dict)
+    # The claims of the file's named volumes, by key.
+    claims: Mapping[str, str] = field(default_factory=dict)
+    # As `Record.volumes`, for the volumes that services mount.
+    volumes: dict[str, str] = field(default_factory=dict)
+
+    def keep(self, document: Document) -> None:
+        """Add an object, once.
+
+        Raises:
+            ComposeError: when another one has its name: a service would get the wrong file or secret.
+        """
+        kind, name = document["kind"], document["metadata"]["name"]
+        if self.objects.setdefault((kind, name), document) != document:
+            raise ComposeError(f"two different things would both be the {kind} {name}", "rename one of them")
+
+
+@dataclass
+class PodBuilder:
+    """A service's pod, filled in as its fields are read."""
+
+    building: ProjectBuilder
+    service: str
+    fields: Fields
+    container: Document = field(default_factory=dict)
+    spec: Document = field(default_factory=dict)
+    labels: dict[str, str] = field(default_factory=dict)
+    annotations: dict[str, str] = field(default_factory=dict)
+    # Whether it writes to a persistent volume, so that old and new pods must not overlap.
+    keeps: bool = False
+    # The paths in the container at which the file mounts something of the host.
+    binds: list[str] = field(default_factory=list)
+    # Whether it writes to a node's folder.
+    writes_to_host: bool = False
+    # Whether it has a restriction that cannot be converted, so that it must not run.
+    refused: bool = False
+    # Whether other services depend on it.
+    awaited: bool = False
+    # Metadata for the workload object but not its pods.
+    outer: dict[str, str] = field(default_factory=dict)
+    # What it asks of its node, for the container and by the names of volumes.
+    request: ContainerRequest = field(default_factory=ContainerRequest)
+    tmpfs: dict[str, TmpfsOptions] = field(default_factory=dict)
+    devices: dict[str, DevicePermissions] = field(default_factory=dict)
+    files: dict[str, dict[str, FileAttributes]] = field(default_factory=dict)
+    has_init: bool = False
+    # Whom the user's own private files belong to in the container; None if it mounts none.
+    checkout_owner: Owner | None = None
+    # The paths of its own anonymous volumes.
+    anonymous: list[str] = field(default_factory=list)
+    # The services that share its network, and so run in its pod.
+    guests: list[PodBuilder] = field(default_factory=list)
+    _contents: list[bytes] = field(default_factory=list)
+
+    @property
+    def label(self) -> str:
+        """The DNS label of the service."""
+        return self.building.labels[self.service]
+
+    @property
+    def definition(self) -> Mapping[str, Any]:
+        """The service as the file has it, with the fields that were read already."""
+        return self.building.project.services[self.service]
+
+    @property
+    def image(self) -> ImageFacts | None:
+        """What a node has last reported about the service's image; None if no node has."""
+        inspected = self.building.settings.images.get(self.label)
+        return inspected.facts if inspected is not None else None
+
+    def ask(self, **fields: object) -> None:
+        """Set fields of the container's request to its node."""
+        self.request = replace(self.request, **fields)
+
+    def fill(self, path: str) -> None:
+        """Ask the node to copy the image's files into the volume at a path, if that volume is empty."""
+        self.ask(fill=(*self.request.fill, path))
+
+    def unused_volume_name(self, name: str) -> str:
+        """A name for a volume that no other mount shares."""
+        used = {volume["name"] for volume in self.spec.get("volumes", ())}
+        return next(n for n in (name, *(f"{name}-{number + 2}" for number in range(len(used)))) if n not in used)
+
+    def note(self, name: str, text: str) -> None:
+        """Note that a field is converted differently or not at all."""
+        self.building.notes.add(self.service, name, text)
+
+    def remark(self, name: str, text: str) -> None:
+        """Note that a field is not converted, where that makes no difference to the service."""
+        self.note(name, Remark(text))
+
+    def refuse(self, name: str, text: str) -> None:
+        """Note that a field restricts access in a way that cannot be converted."""
+        self.refused = True
+        self.note(name, Blocker(f"refused, because it would run without this restriction: {text}"))
+
+    def annotations_of(self, key: str, labels: Mapping[str, str | None]) -> dict[str, str]:
+        """Compose's labels hold any text, as annotations do. Those with invalid names get a note."""
+        invalid = [name for name in labels if names.qualified(name.lower())]
+        if invalid:
+            self.note(key, f"{', '.join(invalid)}: not a valid annotation name")
+        return {name: value or "" for name, value in labels.items() if name not in invalid}
+
+    def depend(self, *contents: object) -> None:
+        """Record file or variable contents whose change must replace the pod."""
+        self._contents.append(msgspec.json.encode(contents, order="deterministic"))
+
+    def digest(self) -> str:
+        """A short digest of those contents; empty when there are none."""
+        return hashlib.sha256(b"\0".join(self._contents)).hexdigest()[:16] if self._contents else ""
+
+    def mount(self, name: str, volume: Document, path: str, **more: object) -> None:
+        """Mount a volume of the pod, which may be mounted already at another place."""
+        volumes = self.spec.setdefault("volumes", [])
+        # Different sources can have the same label.
+        if any(v["name"] == name and v != {"name": name, **volume} for v in volumes):
+            name = f"{name[:54]}-{hashlib.sha256(repr(volume).encode()).hexdigest()[:8]}"
+        if all(v["name"] != name for v in volumes):
+            volumes.append({"name": name, **volume})
+        self.container.setdefault("volumeMounts", []).append({"name": name, "mountPath": path, **more})
+
+    def mount_copy(
+        self, name: str, volume: Document, path: str, sub_path: str, attributes: dict[str, FileAttributes]
+    ) -> None:
+        """Mount files read-only. `attributes` are by their paths in the volume of a ConfigMap or Secret."""
+        # The same contents may be mounted twice, with different owners.
+        if attributes != self.files.get(name, {}):
+            name = self.unused_volume_name(name[:60].rstrip("-"))
+        self.mount(name, volume, path, **({"subPath": sub_path} if sub_path else {}), readOnly=True)
+        if attributes:
+            self.files[self.container["volumeMounts"][-1]["name"]] = attributes

@@ -1,0 +1,105 @@
+"""Scheduled tasks: a command that runs in a further container of a service. Each becomes a CronJob. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+from zoneinfo import ZoneInfo
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.convert.service import container, one_off
+from kybern.admin.compose.convert.service.pod_builder import PodBuilder
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.load import extension, schema
+from kybern.admin.compose.load.project import Project
+from kybern.api.syntax import formats
+from kybern.document import Document
+
+FIELD = f"{extension.KEY}.schedule"
+
+
+@dataclass(frozen=True)
+class Task:
+    """One task of a service. Without a command, it runs the service's own."""
+
+    name: str
+    at: str
+    command: Sequence[str] = ()
+    user: str = ""
+    time_zone: str = ""
+    environment: Mapping[str, str] = field(default_factory=dict)
+    may_overlap: bool = False
+
+
+def read(project: Project, service: str) -> Iterator[Task]:
+    """The tasks in a service's `x-kybern`.
+
+    Raises:
+        ComposeError: naming the key that is wrong.
+    """
+    for name, fields in extension.of_service(project, service).named("schedule").items():
+        extension.require_known_keys(fields, schema.TASK)
+        is_list = isinstance(fields.left().get("command"), list)
+        words = fields.texts("command")
+        command = words if is_list or not words else ["/bin/sh", "-c", *words]
+        task = Task(name, fields.text("at") or "", command, fields.text("user") or "", fields.text("time_zone") or "")
+        if problem := problem_of(task):
+            raise ComposeError(f"{fields.path}: {problem}")
+        yield task
+
+
+def problem_of(task: Task) -> str:
+    """Why no CronJob can keep a task's schedule; empty if one can."""
+    from kybern.api.helpers import schedules  # noqa: PLC0415 - few projects need its library
+
+    if wrong := schedules.check_standard(task.at):
+        return f"{task.at!r} is no schedule such as '0 3 * * *', '@daily' or '@every 90m': {wrong}"
+    if task.at.startswith("@every") and formats.duration(task.at.removeprefix("@every").strip()).total_seconds() < 60:
+        return f"{task.at!r} is more often than once a minute; write a service that runs a loop"
+    try:
+        ZoneInfo(task.time_zone or "UTC")
+    except (KeyError, ValueError, OSError):
+        return f"{task.time_zone!r} is no time zone such as Europe/Berlin"
+    return ""
+
+
+def check(pod: PodBuilder, workload: Document, tasks: Sequence[Task]) -> None:
+    """Raise ComposeError if a task would run a second instance of a server."""
+    runs = workload["kind"] != "Job" and workload["spec"].get("replicas") != 0
+    for task in tasks:
+        if runs and not task.command:
+            problem = f"the task {task.name} has no command, so it would start {pod.service} a second time"
+            raise ComposeError(problem, "give it a `command`, or give the service `scale: 0`")
+    if tasks and workload["kind"] == "DaemonSet":
+        pod.note(FIELD, "a task runs on one node, not on every node")
+
+
+def name_of(service: str, task: Task) -> str:
+    """The name of a task's CronJob. `service` is a DNS label."""
+    return naming.label(f"{service}-{task.name}")
+
+
+def cron_job(workload: Mapping[str, Any], task: Task) -> Document:
+    """A task's CronJob. It comes from the workload as that is applied, so both always have the same image and data."""
+    metadata = workload["metadata"]
+    template = one_off.template(workload, metadata["name"], task.user)
+    own = template["spec"]["containers"][0]
+    if task.command:
+        # Many entrypoints start the server whatever their arguments are, and it would write to the same volumes.
+        own["command"] = [container.escape_expansion(word) for word in task.command]
+        for key in ("args", "lifecycle"):
+            own.pop(key, None)
+    if task.environment:
+        own["env"] = [entry for entry in own.get("env", ()) if entry["name"] not in task.environment]
+        own["env"] += [{"name": k, "value": container.escape_expansion(v)} for k, v in task.environment.items()]
+    spec = {
+        "schedule": task.at,
+        **({"timeZone": task.time_zone} if task.time_zone else {}),
+        "concurrencyPolicy": "Allow" if task.may_overlap else "Forbid",
+        "suspend": False,
+        "jobTemplate": {"spec": {"backoffLimit": 0, "template": template}},
+    }
+    labels = {naming.PROJECT: metadata["labels"][naming.PROJECT], naming.SERVICE: metadata["name"]}
+    identity = {"name": name_of(metadata["name"], task), "namespace": metadata["namespace"], "labels": labels}
+    return {"apiVersion": "batch/v1", "kind": "CronJob", "metadata": identity, "spec": spec}

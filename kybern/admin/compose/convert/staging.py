@@ -1,0 +1,55 @@
+"""Keeps a copy of a project off the ports and networks that its file names, which are the original's. Pure.
+
+It does not ask what the original has at present, because an edit of the file usually reaches the copy first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.convert.service import networks, tasks
+from kybern.admin.compose.convert.service.tasks import Task
+from kybern.admin.compose.load.definitions import fields_of
+from kybern.admin.compose.load.project import Project
+from kybern.admin.compose.mounted import Parent
+from kybern.admin.compose.notes import Blocker, DataNote, Notes
+
+
+def kept_apart(project: Project, namespace: str, notes: Notes) -> Project:
+    """The project without published ports, and with networks of its own."""
+    services, own = dict(project.services), dict(project.networks)
+    for name, definition in project.services.items():
+        fields = fields_of(project, name)
+        if "host" in (fields.text("network_mode"), fields.text("net")):
+            text = "a copy would take the original's ports on the host's network; change that in an override file"
+            notes.add(name, "network_mode", Blocker(text))
+        if ports := [(port.whole("target"), port.text("protocol") or "tcp") for port in fields.sections("ports")]:
+            exposed = [*fields.texts("expose"), *(f"{number}/{protocol}" for number, protocol in ports)]
+            # A port that is bound to one address also keeps other tenants out, so it stays, without its outer number.
+            bound = [
+                {"target": each["target"], "host_ip": each["host_ip"]}
+                for each in definition["ports"]
+                if _is_bound(each)
+            ]
+            services[name] = {**definition, "ports": bound, "expose": exposed}
+            command = f"kubectl port-forward -n {namespace} service/{naming.label(name)} :{ports[0][0]}"
+            notes.add(name, "ports", f"a copy publishes none; use --https, or `{command}`")
+    for key in (key for key in project.networks if networks.shared_label(project, key)):
+        own[key] = {field: value for field, value in own[key].items() if field not in ("name", "external")}
+        notes.add("", f"networks.{key}", "a copy has its own, without the services of other projects")
+    return replace(project, services=services, networks=own)
+
+
+def without_tasks_of(original: Parent, service: str, scheduled: Sequence[Task], notes: Notes) -> list[Task]:
+    """Return a service's tasks without the original's, which would send its invoices a second time."""
+    left_out = [task for task in scheduled if tasks.name_of(naming.label(service), task) in original.tasks]
+    for task in left_out:
+        text = f"a copy does not run the task {task.name}; to have it run, give it another name in an override file"
+        notes.add(service, tasks.FIELD, DataNote(text))
+    return [task for task in scheduled if task not in left_out]
+
+
+def _is_bound(port: Mapping[str, object]) -> bool:
+    return port.get("host_ip") not in (None, "", "0.0.0.0", "::")

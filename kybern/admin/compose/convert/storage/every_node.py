@@ -1,0 +1,77 @@
+"""Storage for a service with `mode: global`, which has a pod on every node. A claim is on only one of them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.convert.service.pod_builder import PodBuilder
+from kybern.admin.compose.convert.storage import claim_names
+from kybern.admin.compose.convert.storage.model import Storage
+from kybern.admin.compose.load.fields import Fields
+from kybern.admin.compose.mounted import EVERY_NODE
+from kybern.admin.compose.notes import Blocker, DataNote, Inherited
+from kybern.backups.per_node_volumes import FOLDER
+from kybern.document import Document
+
+
+def is_global(definition: Mapping[str, object]) -> bool:
+    """Whether a service runs on every node, and no constraint names a single one."""
+    deploy = Fields(definition, "").section("deploy")
+    constraints = deploy.section("placement").texts("constraints")
+    return deploy.text("mode") == "global" and not any("node.hostname==" in c.replace(" ", "") for c in constraints)
+
+
+def mount(pod: PodBuilder, key: str, target: str, options: Document, storage: Storage) -> None:
+    """Give each pod a folder of its node in the place of a named volume."""
+    building = pod.building
+    name = claim_names.docker_name(building.project, key)
+    path = f"{FOLDER}/{building.namespace}/{naming.label(name)}"
+    users = {
+        service: definition
+        for service, definition in building.project.services.items()
+        if any(mount.get("source") == key for mount in (definition.get("volumes") or {}).values())
+    }
+    if others := sorted(service for service, definition in users.items() if not is_global(definition)):
+        way_out = "Use two volumes, or make it one claim with `x-kybern: {class: NAME}`"
+        pod.note("volumes", Blocker(f"each node has its own {key}, and {others[0]} would get another. {way_out}"))
+    pod.mount(building.claims[key], {"hostPath": {"path": path, "type": "DirectoryOrCreate"}}, target, **options)
+    pod.binds.append(target)
+    pod.writes_to_host |= "readOnly" not in options
+    storage.on_every_node[name] = pod.label
+    pod.note("volumes", DataNote(f"{key} is {path} on each node, which is neither backed up nor ever deleted"))
+
+
+def guard_folder(pod: PodBuilder, target: str) -> None:
+    """Let the apply stop if a service that has each node's own folder at a path would get a claim there."""
+    if _has_it_now(pod, target):
+        pod.binds.append(target)
+
+
+def has_folder(pod: PodBuilder, target: str) -> bool:
+    """Whether a named volume at this path is each node's own. `kybern apply` makes a new one a claim, with backups."""
+    return is_global(pod.definition) and (pod.building.settings.policy.has_dockers_volumes or _has_it_now(pod, target))
+
+
+def is_own_folder(path: str) -> bool:
+    """Whether a path of a node stands for a named volume."""
+    return path.startswith(f"{FOLDER}/")
+
+
+def _has_it_now(pod: PodBuilder, target: str) -> bool:
+    present = pod.building.settings.mounted.services.get(pod.label, {}).get(target)
+    return present is not None and is_own_folder(present.path)
+
+
+def on_one_node(pod: PodBuilder, what: str, claim: str, way_out: str = "") -> None:
+    """Say that a claim ties a global service to one node. With a `way_out`, a new claim stops the apply."""
+    if not is_global(pod.definition):
+        return
+    text = f"it runs only where the volume {claim} can be mounted, not on every node"
+    if claim in pod.building.settings.mounted.present:
+        pod.note("volumes", Inherited(text))
+    elif way_out and pod.building.settings.policy.has_dockers_volumes:
+        own = f"--mount '{what}={EVERY_NODE}:/PATH' gives it each node's own folder"
+        pod.note("volumes", Blocker(f"with {what} in a volume, it would run on one node only. {own}; {way_out}"))
+    else:
+        pod.note("volumes", text)

@@ -1,0 +1,172 @@
+"""Protects data that is only in a running container, because an earlier apply gave its path no claim. Pure.
+
+Such a service stays as it runs while the file asks for nothing new. Otherwise, the apply stops.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, replace
+
+from kybern.admin.compose import inspected, naming
+from kybern.admin.compose.cluster.objects import containers_of, format_name, name_of
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.conversion import ConvertedProject, Workload
+from kybern.admin.compose.convert.service import anonymous
+from kybern.admin.compose.convert.storage.grouping import claims_of
+from kybern.admin.compose.draft.keeping import as_applied, keeping
+from kybern.admin.compose.draft.same_service import is_legacy, is_same
+from kybern.admin.compose.mounted import locations_of
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import Document
+
+_MAYBE = "its image cannot be inspected, and may have a VOLUME whose data is only in the running container"
+
+
+@dataclass(frozen=True)
+class _Service:
+    """A service that was started without an inspection of its image."""
+
+    name: str
+    present: Document
+    desired: Workload
+    is_unchanged: bool
+    # By path, the new claims that would take the place of the container's own files.
+    claims: Mapping[str, str]
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether it runs, and its image has still not been inspected."""
+        container = next(each for each in containers_of(self.desired.document) if each["name"] == self.name)
+        return _runs(self.present) and not inspected.is_inspected(self.desired.document, container)
+
+
+def protect(
+    converted: ConvertedProject,
+    state: State,
+    *,
+    force: bool = False,
+    uninspected: Weight | None = None,
+    recreated: Collection[str] = (),
+    unchanged: Collection[str] = (),
+) -> ConvertedProject:
+    """The project with those services as they run, and with notes. `force` lets a changed service lose such data.
+
+    If images cannot be inspected, `uninspected` is the weight of the note about replacing their containers.
+    The `recreated` services count as changed, and the `unchanged` ones are known not to be.
+    """
+    services = [
+        replace(each, is_unchanged=each.name not in recreated and (each.is_unchanged or each.name in unchanged))
+        for each in _services(converted, state)
+    ]
+    unmountable = {
+        naming.label(n.service) for n in converted.notes if _is_about_a_mount(n) and n.weight is Weight.BLOCKS
+    }
+    reasons: dict[str, str] = {}
+    for service in (service for service in services if service.is_unchanged):
+        if service.claims:
+            reasons[service.name] = _advice(service, converted.namespace)
+        elif is_legacy(service.present) and service.name in unmountable:
+            reasons[service.name] = "it runs without a path that still cannot be mounted"
+        elif is_legacy(service.present) and service.is_unknown and uninspected is not None:
+            reasons[service.name] = _MAYBE
+    reasons = _with_neighbours(reasons, services, converted)
+    notes = list(_notes_without_mounts(converted, reasons))
+    for service in services:
+        if service.name in reasons:
+            delete = f"kubectl delete {format_name(name_of(service.present))} -n {converted.namespace}"
+            text = (
+                f"it stays as it runs, without new mounts: {reasons[service.name]}. `{delete}` lets an apply renew it"
+            )
+            notes.append(Note(service.name, "volumes", text, Weight.DATA))
+        elif service.claims and not force:
+            text = f"{_advice(service, converted.namespace)}; --force-conflicts starts without it"
+            notes.append(Note(service.name, "volumes", text, Weight.BLOCKS))
+        elif service.is_unknown and uninspected is not None and not service.is_unchanged and not force:
+            text = f"{_MAYBE}, which this apply replaces"
+            if uninspected is Weight.BLOCKS:
+                text = f"{_MAYBE}. Apply when all nodes are upgraded and ready; --force-conflicts replaces it now"
+            notes.append(Note(service.name, "volumes", text, uninspected))
+    kept = {name_of(s.desired.document): as_applied(s.present, state.project) for s in services if s.name in reasons}
+    return replace(keeping(converted, state, kept), notes=notes)
+
+
+def _is_about_a_mount(note: Note) -> bool:
+    return note.field == "volumes" and bool(note.service)
+
+
+def _notes_without_mounts(converted: ConvertedProject, kept: Mapping[str, str]) -> Iterator[Note]:
+    """A service that stays gets none of its new mounts, so those do not block it either."""
+    for note in converted.notes:
+        if not _is_about_a_mount(note) or naming.label(note.service) not in kept:
+            yield note
+        elif note.weight is Weight.BLOCKS:
+            yield Note(note.service, note.field, note.text)
+
+
+def _advice(service: _Service, namespace: str) -> str:
+    imports = " and ".join(f"`kybern volume import {claim} FOLDER -n {namespace}`" for claim in service.claims.values())
+    paths = " and ".join(service.claims)
+    return (
+        f"only the running container has the data in {paths}. To keep it, fetch it with `kubectl cp`, and run {imports}"
+    )
+
+
+def _runs(workload: Document) -> bool:
+    return bool(workload["spec"].get("replicas"))
+
+
+def _services(converted: ConvertedProject, state: State) -> Iterator[_Service]:
+    running = {
+        container["name"]: workload
+        for workload in state.workloads
+        if not workload["metadata"].get("deletionTimestamp")
+        for container in containers_of(workload)
+        if not inspected.is_inspected(workload, container)
+    }
+    # A rollback only names the copies of files that it needs.
+    objects = {**state.owned, **{name_of(document): document for document in converted.shared}}
+    for desired in converted.workloads:
+        for container in containers_of(desired.document):
+            if (present := running.get(container["name"])) is not None:
+                left_out = _claims_left_out(desired, container, present) if _runs(present) else ()
+                claims = {path: claim for path, claim in left_out if claim not in state.filled}
+                has_replicas = present["spec"].get("replicas") == desired.document["spec"].get("replicas")
+                is_unchanged = has_replicas and is_same(present, state.owned, desired, objects)
+                yield _Service(container["name"], present, desired, is_unchanged, claims)
+
+
+def _claims_left_out(desired: Workload, container: Document, present: Document) -> Iterator[tuple[str, str]]:
+    """Path and claim of the mounts that the apply of the `present` workload may have left out."""
+    locations = locations_of(desired.document)[container["name"]]
+    before = next(each for each in containers_of(present) if each["name"] == container["name"])
+    mounted = {mount["mountPath"] for mount in before.get("volumeMounts", ())}
+    for mount in container.get("volumeMounts", ()):
+        if (path := mount["mountPath"]) in mounted:
+            continue
+        if mount["name"].startswith(anonymous.PREFIX):
+            yield path, anonymous.claim_name(container["name"], path)
+        # Legacy (0.2.0): it left out each writable folder that existed on the user's computer.
+        elif is_legacy(present) and path in desired.binds and not mount.get("readOnly"):
+            location = locations.get(path)
+            if location is not None and location.claim:
+                yield path, location.claim
+
+
+def _with_neighbours(
+    reasons: Mapping[str, str], services: list[_Service], converted: ConvertedProject
+) -> dict[str, str]:
+    """The services that stay, with all that would create their claims. If one of those has changed, none stays.
+
+    A later apply takes a claim that exists for a claim into which the data has been imported.
+    """
+    awaited = {claim for service in services if service.name in reasons for claim in service.claims.values()}
+    users = {
+        container["name"]
+        for workload in converted.workloads
+        if claims_of(workload.document) & awaited
+        for container in containers_of(workload.document)
+    }
+    if users <= {service.name for service in services if service.is_unchanged}:
+        return {**dict.fromkeys(users, "it shares a volume with a service that stays"), **reasons}
+    return {name: reason for name, reason in reasons.items() if name not in users}

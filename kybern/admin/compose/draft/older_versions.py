@@ -1,0 +1,102 @@
+"""What an apply must say about nodes that neither inspect images nor carry out the requests of pods. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from kybern.admin.compose import inspected
+from kybern.admin.compose.cluster.objects import CLAIM, containers_of, references
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.https.ingresses import has_stated_guard
+from kybern.admin.compose.convert.service import anonymous
+from kybern.admin.compose.convert.storage.copies import without_attributes
+from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Record
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import Document
+from kybern.api.helpers import ingress_annotations
+from kybern.api.helpers.pods import docker_extras, like_docker
+from kybern.formatting import several
+
+# Legacy (0.4.0): the annotations that its nodes ignore, and the keys of a site that they stand for.
+_NEWER_SITE_KEYS = {
+    ingress_annotations.MAINTENANCE: "maintenance",
+    ingress_annotations.ERROR_PAGE: "error_page",
+    ingress_annotations.PASSWORD_EXCEPT: "password_except",
+    ingress_annotations.RESPONSE_HEADERS: "headers",
+    ingress_annotations.COMPRESS: "compress",
+}
+
+
+def ignored_requests(converted: ConvertedProject, nodes: Sequence[str]) -> Iterator[Note]:
+    """What it means that these nodes ignore the pods' requests. A restriction that would not hold blocks the apply."""
+    if not nodes:
+        return
+    text = (
+        f"an older Kybern, or CRI-O, runs on {several(nodes)}. Services there lack their image's HEALTHCHECK, "
+        "its files in new volumes, user names, ulimits and tmpfs options. No VOLUME of a new image gets a claim. "
+        "Upgrade the nodes, and apply again"
+    )
+    yield Note("", "nodes", text)
+    for document in (workload.document for workload in converted.workloads):
+        request = like_docker.of_annotations(document["spec"]["template"]["metadata"].get("annotations", {}))
+        needs = {
+            "devices": bool(request.devices),
+            "tmpfs": any(tmpfs.executable is False or not tmpfs.mode & 0o004 for tmpfs in request.tmpfs.values()),
+            "user": any(container.group for container in request.containers.values()),
+            "network_mode": any(container.after for container in request.containers.values()),
+        }
+        for key in (key for key, is_needed in needs.items() if is_needed):
+            yield Note(document["metadata"]["name"], key, f"{several(nodes)} would not carry it out", Weight.BLOCKS)
+
+
+def extras_of(workload: Document) -> docker_extras.Extras:
+    """What a workload asks for, and would also run without."""
+    return docker_extras.of_annotations(workload["spec"]["template"]["metadata"].get("annotations", {}))
+
+
+def rules_needed(converted: ConvertedProject, record: Record, *, converts_anew: bool) -> int:
+    """Legacy (0.4.0): it may go on applying a project of which it makes the same pods."""
+    # Its rollback, or its apply of an older checkout, would open a site without a word.
+    if any(map(has_stated_guard, converted.shared)):
+        return RULES
+    if not converts_anew:
+        return 0
+    workloads = [workload.document for workload in converted.workloads]
+    copies = (name for kind, name in references(workloads) if kind == CLAIM and name.startswith(COPY_PREFIX))
+    has_extras = any(extras_of(each) != docker_extras.Extras() for each in workloads)
+    return RULES if has_extras or record.hostnames or any(name != without_attributes(name) for name in copies) else 1
+
+
+def ignored_extras(converted: ConvertedProject, nodes: Sequence[str]) -> Iterator[Note]:
+    """Legacy (0.4.0): what the services lack on such nodes."""
+    where = f"on {several(nodes)}, with an older Kybern or CRI-O,"
+    for document in (workload.document for workload in converted.workloads if nodes):
+        name, extras = document["metadata"]["name"], extras_of(document)
+        if extras.files:
+            yield Note(name, "volumes", f"{where} its mounted files lack their modes and owners", inherited=True)
+        if extras.init:
+            yield Note(name, "init", f"{where} the pod's sandbox is process 1", inherited=True)
+
+
+def ignored_site_keys(converted: ConvertedProject, nodes: Sequence[str]) -> Iterator[Note]:
+    """Legacy (0.4.0): what the sites lack on such nodes."""
+    ingresses = (document for document in converted.shared if document["kind"] == "Ingress")
+    used = {name for ingress in ingresses for name in ingress["metadata"].get("annotations", {})}
+    if nodes and (keys := [key for name, key in _NEWER_SITE_KEYS.items() if name in used]):
+        text = f"an older Kybern runs on {several(nodes)}, and serves the sites without {', '.join(keys)}. Upgrade it"
+        yield Note("", "x-kybern.https", text)
+
+
+def unmounted_claims(converted: ConvertedProject, state: State) -> Iterator[Note]:
+    """For an apply that cannot inspect images: the claims of VOLUMEs that a service would start without.
+
+    `kybern compose down` keeps these claims, and removes the workloads that record where they are mounted.
+    """
+    workloads = [workload.document for workload in converted.workloads]
+    unknown = {each["name"] for w in workloads for each in containers_of(w)} - inspected.recorded(workloads).keys()
+    unused = state.claims.keys() - {each["metadata"]["name"] for each in converted.shared if each["kind"] == CLAIM}
+    for service in sorted(unknown):
+        for claim in sorted(claim for claim in unused if anonymous.is_claim_of(service, claim)):
+            text = f"it would start without its data in {claim}; add the image's VOLUME to `volumes:`, as a bare path"
+            yield Note(service, "volumes", text, Weight.BLOCKS)

@@ -1,0 +1,104 @@
+"""What the user asks of an apply."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from kybern.admin.compose.draft.renames import Renames
+from kybern.admin.compose.mounted import Parent
+from kybern.admin.compose.plan.guards.claim_changes import Consent
+from kybern.admin.compose.policy import COMPOSE, OLDER, Policy
+from kybern.api.helpers.deploys import Command
+
+
+class Recreate(StrEnum):
+    """Which of the services that exist get new pods."""
+
+    CHANGED = "changed"
+    ALWAYS = "always"
+    NEVER = "never"
+
+
+@dataclass(frozen=True)
+class ApplyOptions:
+    """The user's options. `timeout` is the limit of each wait, in seconds."""
+
+    prune: bool = False
+    force: bool = False
+    timeout: float = 300.0
+    strict: bool = False
+    dry_run: bool = False
+    wait: bool = False
+    # Whether new claims get the data that this computer has for them.
+    with_data: bool = True
+    # The old and new names of services, volumes and folders.
+    renames: Renames = ()
+    # The claims that may be left behind, get a second writer, or be filled from an old source.
+    consent: Consent = field(default_factory=Consent)
+    # The services to apply, as the file names them; all if there are none. The others stay as they are.
+    services: Sequence[str] = ()
+    with_dependencies: bool = True
+    # Those among them for which everything is prepared, and whose workloads are neither created nor changed.
+    idle: Sequence[str] = ()
+    # Further services that run again if they have ended, as the named ones do.
+    rerun: Sequence[str] = ()
+    # ALWAYS is about the named services, and not about their dependencies.
+    recreate: Recreate = Recreate.CHANGED
+    # Whether the services that ALWAYS is about get new anonymous volumes.
+    renews_volumes: bool = False
+    # A `pull_policy` that takes the place of the file's: always, missing or never.
+    pull: str = ""
+    # Whether the namespace gets this computer's logins for the images' registries.
+    with_registry_auth: bool = False
+    # Whether the command is `kybern compose up`. Only `policy` reads this.
+    like_up: bool = False
+    # Whether claims are backed up before their services get other images.
+    backup: bool = True
+    # Whether the apply waits, and goes back if it fails.
+    atomic: bool = False
+    # Whether a rollback takes the data back too.
+    restore: bool = False
+    # The number of the deploy that a rollback returns to, or 0 for the previous one.
+    to: int = 0
+    # Whether notes are shown again that an earlier apply has shown.
+    all_notes: bool = False
+    # The options for mounts, hosts and builds, as they were typed.
+    choices: Sequence[str] = ()
+    # The project whose data this one is to get.
+    parent: Parent | None = None
+
+    @property
+    def policy(self) -> Policy:
+        """That of the command."""
+        return COMPOSE if self.like_up else OLDER
+
+    def command(self, *, is_rollback: bool = False) -> Command:
+        """What to type in order to finish this apply. Options that would delete or replace again are left out."""
+        flags = {
+            "-d": not is_rollback,
+            "--rollback": is_rollback,
+            f"--to={self.to}": bool(self.to),
+            "--with-data": self.restore,
+            "--atomic": self.atomic,
+            "--no-start": bool(self.idle),
+            "--no-deps": not self.with_dependencies,
+            "--no-recreate": self.recreate is Recreate.NEVER,
+            "--remove-orphans": self.prune,
+            "--force-conflicts": self.force,
+            "--no-data": not self.with_data,
+            "--no-backup": not self.backup,
+        }
+        pairs = self.renames.items() if isinstance(self.renames, Mapping) else self.renames
+        values = {
+            "--rename": [f"{old}={new}" for old, new in pairs],
+            "--leave-behind": self.consent.leave_behind,
+            "--share": self.consent.share,
+            "--copy-again": self.consent.copy_again,
+        }
+        words = [flag for flag, is_given in flags.items() if is_given]
+        words += [f"{option}={value}" for option, given in values.items() for value in given]
+        words += [self.parent.option] if self.parent else []
+        is_whole = not self.services and not self.idle
+        return Command("up", (*words, *self.choices, *self.services), has_file=not is_rollback, is_whole=is_whole)

@@ -1,0 +1,290 @@
+"""Limits an apply to the services that its command names. Pure.
+
+A command changes only what it names. The file that `run` or `up SERVICE` reads may differ from what runs in any
+other service too, if only because a variable is set for this one command. So each other service keeps its pods, its
+Secrets, its ports, its routes and its scheduled tasks as the cluster has them. Otherwise
+`DATABASE_URL=... compose run web` would give the scratch database to production's next pod.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, replace
+from typing import Any
+
+import msgspec
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.objects import (
+    POLICY,
+    WORKLOADS,
+    ObjectName,
+    containers_of,
+    format_name,
+    name_of,
+    references,
+    selected_by,
+    service_of,
+    services_of,
+    with_references,
+)
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.https.ingresses import backend_of, place_of, secrets_of
+from kybern.admin.compose.draft.keeping import keeping, last_applied
+from kybern.admin.compose.load.project import Project, did_you_mean
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import COPY, ROLE, Document
+from kybern.admin.writers import is_stopped
+from kybern.claims.users import has_ended
+from kybern.errors import UserError
+from kybern.formatting import several
+
+_CONTENT_KINDS = ("ConfigMap", "Secret")
+
+
+@dataclass(frozen=True)
+class Scope:
+    """Which services an apply is about, by their DNS labels."""
+
+    # None stands for all.
+    chosen: frozenset[str] | None = None
+    # Those among them that are only prepared, and those that get new pods in any case.
+    idle: frozenset[str] = frozenset()
+    recreated: frozenset[str] = frozenset()
+    keeps_pods: bool = False
+    # The dependencies of a `run` that are running already. They are not chosen, and the command only waits for them.
+    awaited: frozenset[str] = frozenset()
+    # The services that have a workload, which the apply neither starts nor removes.
+    untouched: frozenset[str] = frozenset()
+
+    def covers(self, workload: Document) -> bool:
+        """Whether the apply prepares what a workload needs."""
+        return self.chosen is None or not self.chosen.isdisjoint(services_of(workload))
+
+    def covered(self, converted: ConvertedProject) -> list[Document]:
+        """The workloads that it covers."""
+        return [each.document for each in converted.workloads if self.covers(each.document)]
+
+    def starts(self, workload: Document) -> bool:
+        """Whether it also applies the workload."""
+        return self.covers(workload) and self.idle.isdisjoint(services_of(workload))
+
+
+def choose_services(
+    project: Project, converted: ConvertedProject, named: Collection[str], *, with_dependencies: bool
+) -> frozenset[str]:
+    """Return the DNS labels of the services that an apply of the `named` ones covers. Without names, it covers all.
+
+    Raises:
+        UserError: when the project lacks one of them.
+    """
+    for name in named:
+        if name not in project.services:
+            raise UserError(f"nothing was changed: there is no service {name}{did_you_mean(name, project.services)}")
+    chosen = set(map(naming.label, named or project.services))
+    # Dependents come after their dependencies, so one pass from the end finds all.
+    for workload in reversed(converted.workloads):
+        if chosen & (services := services_of(workload.document)):
+            chosen |= {*services, *(workload.after if with_dependencies else ())}
+    return frozenset(chosen)
+
+
+def fit_scope(scope: Scope, state: State, leaving: Collection[str]) -> Scope:
+    """Complete a scope with what the cluster has. The `leaving` services lose their routes, or their workloads too."""
+    awaited, untouched = set[str](), set[str]()
+    for workload in state.workloads:
+        services = services_of(workload)
+        is_running = not is_stopped(workload) and not has_ended(workload)
+        if scope.idle and scope.starts(workload) and is_running:
+            awaited |= services
+        if services & awaited or not (scope.starts(workload) or services.intersection(leaving)):
+            untouched |= services
+    chosen = None if scope.chosen is None else scope.chosen - awaited
+    return replace(scope, chosen=chosen, awaited=frozenset(awaited), untouched=frozenset(untouched))
+
+
+def limit_to(converted: ConvertedProject, state: State, chosen: Collection[str]) -> ConvertedProject:
+    """Return the project in which all but the `chosen` services are as the cluster has them, or are absent."""
+    others = [each.document for each in converted.workloads if services_of(each.document).isdisjoint(chosen)]
+    if not others:
+        return converted
+    running = {service: workload for workload in state.workloads for service in services_of(workload)}
+    kept: dict[ObjectName, Document | None] = {}
+    for document in others:
+        present = running.get(document["metadata"]["name"])
+        kept[name_of(document)] = last_applied(state, present) if present is not None else None
+    left = {service for document in others for service in services_of(document)}
+    result = _keep_services_and_tasks(keeping(converted, state, kept), state, left)
+    images = {
+        container["image"].partition("@")[0]
+        for each in result.workloads
+        for container in containers_of(each.document)
+        if container["name"] in chosen
+    }
+    needed = {build.service for build in converted.builds if build.image in images}
+    for build in reversed(converted.builds):
+        needed.update(build.after if build.service in needed else ())
+    # One route that cannot be served leaves the project without any, so to pass over its note would close all sites.
+    ends_sites = any(map(_is_route, state.owned.values())) and not any(map(_is_route, converted.shared))
+    return replace(
+        result,
+        builds=[build for build in converted.builds if build.service in needed],
+        notes=[
+            note
+            for note in converted.notes
+            if not note.service
+            or naming.label(note.service) not in left
+            or (ends_sites and note.weight is Weight.BLOCKS)
+        ],
+    )
+
+
+def spare_untouched(converted: ConvertedProject, state: State, scope: Scope) -> ConvertedProject:
+    """Return the result of `limit_to` with nothing that would change an untouched service of the scope."""
+    if not scope.untouched:
+        return converted
+    in_file = {service for each in converted.workloads for service in services_of(each.document)}
+    result = _keep_services_and_tasks(converted, state, scope.untouched & in_file)
+    if scope.idle:
+        # The policy of a network holds for all of its services. Only an `up` may change or remove it.
+        networks = [name for name, each in state.owned.items() if name[0] == POLICY and not service_of(each)]
+        result = _take_from_cluster(result, state, (), networks)
+    return _keep_contents(_keep_routes(result, state, scope), state, scope)
+
+
+def _keep_services_and_tasks(converted: ConvertedProject, state: State, services: Collection[str]) -> ConvertedProject:
+    """Take the Services, policies and CronJobs of some services from the cluster."""
+    present = {service for workload in state.workloads for service in services_of(workload)}
+
+    def is_theirs(document: Document) -> bool:
+        # A service that has never run gets its name all the same, so that programs which look it up can start.
+        named = selected_by(document) if selected_by(document) in present else None
+        return document["kind"] not in WORKLOADS and (service_of(document) or named) in services
+
+    withheld = [name_of(document) for document in converted.shared if is_theirs(document)]
+    # Their CronJobs are among the shared objects now.
+    workloads = [
+        each if services_of(each.document).isdisjoint(services) else replace(each, tasks=())
+        for each in converted.workloads
+    ]
+    stored = [name for name, document in state.owned.items() if is_theirs(document)]
+    return _take_from_cluster(replace(converted, workloads=workloads), state, withheld, stored)
+
+
+def _keep_routes(converted: ConvertedProject, state: State, scope: Scope) -> ConvertedProject:
+    """Take the routes to the untouched services from the cluster, with their passwords and certificates.
+
+    A route of an untouched service changes only if the file gives its host and path to a service that the apply starts.
+    A service that the apply does not start gets no path on such a host, where it would answer in the other's place with
+    503, and it does not renew a password that they share.
+    """
+    started = {
+        service for each in converted.workloads if scope.starts(each.document) for service in services_of(each.document)
+    }
+    wanted = {name_of(each): each for each in converted.shared if _is_route(each)}
+    present = {name: each for name, each in state.owned.items() if _is_route(each)}
+    taken_over = {name for name, each in wanted.items() if backend_of(each) in started}
+    hosts = {place_of(each).host for each in present.values() if backend_of(each) in scope.untouched}
+    withheld = {
+        name
+        for name, each in wanted.items()
+        if backend_of(each) in scope.untouched or (name not in taken_over and place_of(each).host in hosts)
+    }
+    kept = {name for name, each in present.items() if name in withheld or backend_of(each) in scope.untouched}
+    kept -= taken_over
+    applied = [each for name, each in wanted.items() if name not in withheld | kept]
+    mounted = set(references([each.document for each in converted.workloads]))
+    of_started = _secrets_of(wanted[name] for name in taken_over) | mounted
+    withheld_secrets = _secrets_of(wanted[name] for name in withheld) - _secrets_of(applied) - mounted
+    kept_secrets = (_secrets_of(present[name] for name in kept) & state.owned.keys()) - of_started
+    result = _take_from_cluster(converted, state, withheld | withheld_secrets, kept | kept_secrets)
+
+    shared = {name_of(each): each for each in result.shared}
+    edited = {backend_of(wanted[name]) for name in withheld if shared.get(name) != wanted[name]}
+    edited |= {backend_of(present[name]) for name in kept - wanted.keys()} - converted.inactive
+    notes = [
+        _note_unapplied(service, "https", "its site stays as it is") for service in sorted(edited & converted.services)
+    ]
+    return replace(result, notes=[*result.notes, *notes])
+
+
+def _keep_contents(converted: ConvertedProject, state: State, scope: Scope) -> ConvertedProject:
+    """Take the Secrets and ConfigMaps of the untouched services from the cluster.
+
+    The pod of a `run` needs the contents that the file gives, so it gets copies of those that differ.
+    """
+    untouched = [each for each in state.workloads if services_of(each) & scope.untouched]
+    in_use = {name for name in references(untouched) if name[0] in _CONTENT_KINDS and name in state.owned}
+    wanted = {name_of(each): each for each in converted.shared}
+    changed = {name for name in in_use & wanted.keys() if _contents(wanted[name]) != _contents(state.owned[name])}
+    of_started = set(references([each.document for each in converted.workloads if scope.starts(each.document)]))
+    copies = {name: _copy_for_run(wanted[name], state.owned[name]) for name in sorted(changed - of_started)}
+    new_names = {name: copy["metadata"]["name"] for name, copy in copies.items()}
+    workloads = [
+        replace(each, document=with_references(each.document, new_names)) if scope.covers(each.document) else each
+        for each in converted.workloads
+    ]
+    in_file = [each for each in untouched if services_of(each) <= converted.services - converted.inactive]
+    kept = (in_use & {*wanted, *references(in_file)}) - of_started - converted.external
+    result = _take_from_cluster(replace(converted, workloads=workloads), state, (), kept)
+    needed = set(references([each.document for each in workloads]))
+    return replace(
+        result,
+        shared=[*result.shared, *(copy for copy in copies.values() if name_of(copy) in needed)],
+        notes=[*result.notes, *_note_shared_changes(untouched, changed & of_started)],
+    )
+
+
+def _note_shared_changes(untouched: Iterable[Document], changed: Collection[ObjectName]) -> Iterator[Note]:
+    """Services share a config or secret as they share its file under Docker, so none can keep the old contents."""
+    for workload in untouched:
+        if names := sorted(map(format_name, set(references(workload)).intersection(changed))):
+            text = f"it shares {several(names)} with a service that changes now, and gets that when it next starts"
+            yield Note(name_of(workload)[1], "configs", text, inherited=True)
+
+
+def note_awaited(converted: ConvertedProject, scope: Scope, unchanged: Collection[ObjectName]) -> list[Note]:
+    """Name the running dependencies of a `run` that Docker would replace, because their files have changed."""
+    names = [name_of(each.document) for each in converted.workloads if services_of(each.document) & scope.awaited]
+    return [
+        _note_unapplied(name[1], "depends_on", "it keeps running as it is") for name in names if name not in unchanged
+    ]
+
+
+def _note_unapplied(service: str, field: str, what_stays: str) -> Note:
+    text = f"{what_stays}, although the file differs; `kybern compose up -d {service}` applies the file"
+    return Note(service, field, text, inherited=True)
+
+
+def _copy_for_run(wanted: Document, stored: Document) -> dict[str, Any]:
+    """Name a copy after its contents, as the copies of files are. A later apply removes it once no pod needs it."""
+    metadata = wanted["metadata"]
+    # Whoever may list pods sees the name. With the uid, which they cannot read, it gives no weak password away.
+    salted = msgspec.json.encode([stored["metadata"].get("uid"), _contents(wanted)], order="deterministic")
+    name = f"{naming.label(metadata['name'], 40)}-run-{hashlib.sha256(salted).hexdigest()[:12]}"
+    return {**wanted, "metadata": {**metadata, "name": name, "labels": {**metadata["labels"], ROLE: COPY}}}
+
+
+def _take_from_cluster(
+    converted: ConvertedProject, state: State, withheld: Collection[ObjectName], kept: Collection[ObjectName]
+) -> ConvertedProject:
+    """Leave the `withheld` objects out, and put the cluster's in the place of the `kept` ones."""
+    shared = {
+        name_of(each): each for each in converted.shared if name_of(each) in kept or name_of(each) not in withheld
+    }
+    shared |= {name: last_applied(state, state.owned[name]) for name in sorted(kept)}
+    return replace(converted, shared=list(shared.values()), kept=converted.kept.union(kept))
+
+
+def _is_route(document: Document) -> bool:
+    return bool(document["kind"] == "Ingress")
+
+
+def _secrets_of(routes: Iterable[Document]) -> set[ObjectName]:
+    return {("Secret", name) for route in routes for name in secrets_of(route)}
+
+
+def _contents(document: Document) -> tuple[object, object]:
+    return document.get("data") or {}, document.get("binaryData") or {}

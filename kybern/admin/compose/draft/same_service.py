@@ -1,0 +1,153 @@
+"""Tells whether the file asks for a service as it runs, although an older version has converted it. Pure."""
+
+from __future__ import annotations
+
+import base64
+import copy
+from collections.abc import Mapping
+from typing import Any
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ObjectName, containers_of, references
+from kybern.admin.compose.convert.conversion import Workload
+from kybern.admin.compose.convert.service import anonymous, behind_ingress, overlap
+from kybern.admin.compose.convert.storage.copies import without_attributes
+from kybern.admin.compose.mounted import COPY_PREFIX
+from kybern.admin.compose.ownership import Document
+from kybern.api.helpers.pods import like_docker
+from kybern.api.helpers.sysctls import DOCKER_SYSCTLS
+from kybern.struct import replace
+
+Objects = Mapping[ObjectName, Document]
+
+_NOT_FROM_THE_FILE = ("kybern.io/", "compose.kybern.io/", "kubectl.kubernetes.io/")
+
+# Legacy (0.2.0): it kept the digest of a built image in this annotation, and lacked Docker's defaults.
+_IMAGE_DIGEST = "compose.kybern.io/image"
+
+
+def is_legacy(workload: Document) -> bool:
+    """Legacy (0.2.0): the pods of its workloads ask nothing of their nodes."""
+    return like_docker.ANNOTATION not in _annotations(workload)
+
+
+def is_same(present: Document, stored: Objects, desired: Workload, objects: Objects) -> bool:
+    """Whether two workloads differ only in what an older apply has left out. Each comes with its project's objects.
+
+    Their numbers of replicas do not count, and neither does a digest that only one of them gives a registry's tag.
+    """
+    # Few applies come here, and these modules take long to import.
+    from kybern.api.codec.pruning import prune  # noqa: PLC0415
+    from kybern.api.defaults import apply_defaults  # noqa: PLC0415
+    from kybern.api.schema import load  # noqa: PLC0415
+
+    new = overlap.as_stop_first(desired.document, present)
+    prune(load(RESOURCES[new["kind"]]), new)
+    apply_defaults(RESOURCES[new["kind"]], new)
+    images = {container["name"]: container["image"] for container in containers_of(present)}
+    for container in containers_of(new):
+        running = images.get(container["name"], "")
+        if not running.startswith("localhost/") and _tag_or_pin(running, container["image"]):
+            container["image"] = running
+    if is_legacy(present):
+        digests = {_annotations(present).get(_IMAGE_DIGEST, ""), containers_of(new)[0]["image"].partition("@")[2]}
+        if len(digests - {""}) > 1:
+            return False
+    mounted, asked = _mounts(present, stored), _mounts(new, objects)
+    left_out = _may_be_left_out(desired, with_folders=is_legacy(present)) - mounted.keys()
+    if mounted != {path: source for path, source in asked.items() if path not in left_out}:
+        return False
+    return _settings(present, stored, legacy=is_legacy(present)) == _settings(new, objects, legacy=is_legacy(present))
+
+
+def _tag_or_pin(one: str, other: str) -> bool:
+    return one.startswith(f"{other}@") or other.startswith(f"{one}@")
+
+
+def user_annotations(metadata: Document) -> dict[str, str]:
+    """The annotations that stand for labels in the file."""
+    return {k: text for k, text in metadata.get("annotations", {}).items() if not k.startswith(_NOT_FROM_THE_FILE)}
+
+
+def _annotations(workload: Document) -> dict[str, str]:
+    return dict(workload["spec"]["template"]["metadata"].get("annotations", {}))
+
+
+def _volume_mounts(workload: Document) -> list[tuple[Document, Document]]:
+    volumes = {volume["name"]: volume for volume in workload["spec"]["template"]["spec"].get("volumes", ())}
+    mounts = (mount for container in containers_of(workload) for mount in container.get("volumeMounts", ()))
+    return [(mount, volumes.get(mount["name"], {})) for mount in mounts]
+
+
+def _may_be_left_out(desired: Workload, *, with_folders: bool) -> set[str]:
+    paths = set()
+    for mount, volume in _volume_mounts(desired.document):
+        items = (volume.get("configMap") or volume.get("secret") or {}).get("items", ())
+        is_folder = mount["mountPath"] in desired.binds and all(item["path"] != mount.get("subPath") for item in items)
+        if mount["name"].startswith(anonymous.PREFIX) or (with_folders and is_folder):
+            paths.add(mount["mountPath"])
+    return paths
+
+
+def _mounts(workload: Document, objects: Objects) -> dict[str, object]:
+    """By path, what is mounted there. Copies of files count by their contents, because their names have changed."""
+    sources: dict[str, object] = {}
+    for mount, volume in _volume_mounts(workload):
+        name = next(references(volume), None)
+        if name in objects and name is not None and name[0] != CLAIM:
+            sources[mount["mountPath"]] = sorted(contents(objects[name]).values())
+        elif name is not None and name[1].startswith(COPY_PREFIX):
+            sources[mount["mountPath"]] = (without_attributes(name[1]), {**mount, "name": ""})
+        else:
+            source = volume.get("hostPath", {}).get("path") or {**volume, "name": ""}
+            sources[mount["mountPath"]] = (source, {**mount, "name": ""})
+    return sources
+
+
+def contents(document: Document) -> dict[str, bytes]:
+    """The files of a ConfigMap or a Secret."""
+    decode = base64.b64decode if document["kind"] == "Secret" else str.encode
+    binary = {key: base64.b64decode(text) for key, text in document.get("binaryData", {}).items()}
+    return binary | {key: decode(text) for key, text in document.get("data", {}).items()}
+
+
+def _settings(workload: Document, objects: Objects, *, legacy: bool) -> object:
+    """Everything that a workload says about its pods, apart from their mounts."""
+    template = copy.deepcopy(workload["spec"]["template"])
+    pod = template["spec"]
+    pod.pop("volumes", None)
+    behind_ingress.undo(pod)
+    for container in pod["containers"]:
+        container.pop("volumeMounts", None)
+        # The other ports only inform, and may come from the image.
+        container["ports"] = [port for port in container.get("ports", ()) if port.get("hostPort")]
+        container["env"] = {entry["name"]: _value(entry, objects) for entry in container.get("env", ())}
+    networks = {key for key in template["metadata"].get("labels", {}) if key.startswith((naming.NETWORK, naming.ALIAS))}
+    labels = user_annotations(template["metadata"])
+    if legacy:
+        _drop_dockers_defaults(pod)
+    request = like_docker.of_annotations({} if legacy else _annotations(workload))
+    request = replace(request, containers={name: replace(each, fill=()) for name, each in request.containers.items()})
+    return networks, labels, pod, request
+
+
+def _drop_dockers_defaults(pod: dict[str, Any]) -> None:
+    pod.pop("terminationGracePeriodSeconds", None)
+    # Only a StatefulSet has this field, which repeats `hostname`.
+    pod.pop("hostnameOverride", None)
+    context = pod.setdefault("securityContext", {})
+    context.pop("seccompProfile", None)
+    context["sysctls"] = [s for s in context.get("sysctls", ()) if DOCKER_SYSCTLS.get(s["name"]) != s["value"]]
+    for container in pod["containers"]:
+        container.pop("imagePullPolicy", None)
+        container.get("readinessProbe", {}).pop("periodSeconds", None)
+        if container["image"].startswith("localhost/"):
+            container["image"] = container["image"].partition("@")[0]
+
+
+def _value(variable: Document, objects: Objects) -> object:
+    """A variable's value. Versions differ in which variables they keep in a Secret."""
+    reference = variable.get("valueFrom", {}).get("secretKeyRef")
+    if reference is not None and (secret := objects.get(("Secret", reference["name"]))) is not None:
+        return contents(secret).get(reference["key"])
+    return variable.get("valueFrom") or variable.get("value", "").replace("$$", "$").encode()

@@ -1,0 +1,193 @@
+"""Finds the workloads whose services the user has not changed, so that other rules of conversion replace no pod.
+
+Each apply stamps a workload with a digest of what the user has given, and one of what the converter has made of it. A
+workload of a release without stamps is compared with the converter's output instead.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.objects import (
+    CLAIM,
+    ObjectName,
+    containers_of,
+    images_of,
+    name_of,
+    references,
+    services_of,
+)
+from kybern.admin.compose.cluster.revisions import Stamp
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.conversion import ConvertedProject, Workload
+from kybern.admin.compose.convert.service import anonymous, overlap
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.convert.storage.copies import without_attributes
+from kybern.admin.compose.draft import keeping, older_versions, same_service
+from kybern.admin.compose.images import pinning
+from kybern.admin.compose.load import definitions
+from kybern.admin.compose.load.project import Project
+from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Kind, locations_of
+from kybern.admin.compose.ownership import Document
+
+
+def stamps_of(project: Project, settings: ConvertOptions, converted: ConvertedProject) -> dict[str, Stamp]:
+    """By the name of a workload. Images of registries must not be pinned yet. Reads the services' files."""
+    objects = {name_of(document): document for document in converted.shared}
+    sources = {name_of(each.document)[1]: _source(project, each.document, objects) for each in converted.workloads}
+    whole = _digest([sources, settings.volume_size, repr(settings.https)])
+    outputs = {name_of(each.document)[1]: _digest(each.document["spec"]) for each in converted.workloads}
+    attributes = {name_of(each.document)[1]: _attributes(each.document) for each in converted.workloads}
+    return {name: Stamp(sources[name], outputs[name], whole, RULES, attributes[name]) for name in sources}
+
+
+def _attributes(workload: Document) -> str:
+    extras = older_versions.extras_of(workload)
+    # A workload that an older release has converted does not record the checkout's owner, so that one must not count.
+    files = [
+        (volume, path, each.mode, None if each.owner in extras.checkout_owners.values() else each.owner)
+        for volume, paths in extras.files.items()
+        for path, each in paths.items()
+    ]
+    claims = sorted(name for kind, name in references(workload) if kind == CLAIM and name.startswith(COPY_PREFIX))
+    return _digest([files, claims])
+
+
+def _source(project: Project, workload: Document, objects: Mapping[ObjectName, Document]) -> str:
+    """Mounts count by their files and by where their data is, in whichever way the converter mounts them."""
+    services = services_of(workload)
+    given = [definitions.as_given(project, name) for name in sorted(project.services) if naming.label(name) in services]
+    names = set(references(workload["spec"]["template"]["spec"].get("volumes", [])))
+    files = [same_service.contents(objects[name]) for name in names if name in objects and name[0] != CLAIM]
+    copies = sorted(without_attributes(name) for kind, name in names if kind == CLAIM and name.startswith(COPY_PREFIX))
+    places = (place for mounts in locations_of(workload).values() for place in mounts.values())
+    images = images_of([workload]).values()
+    return _digest(
+        [
+            given,
+            sorted({_digest(each) for each in files}),
+            _listed_files(workload),
+            copies,
+            sorted({str(place) for place in places if place.kind is not Kind.FILES}),
+            sorted({*images, *pinning.annotated_digests([workload]).values()}),
+        ]
+    )
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(msgspec.json.encode(value, order="deterministic", enc_hook=str)).hexdigest()[:32]
+
+
+def find(
+    project: Project,
+    converted: ConvertedProject,
+    state: State,
+    stamps: Mapping[str, Stamp],
+    earlier: Mapping[str, tuple[Stamp, Document]],
+) -> dict[ObjectName, Document]:
+    """The manifests that the unchanged workloads were last given, by the kind and name that they have now. Pure.
+
+    `earlier` has the stamps and manifests of the last apply.
+    """
+    running = {name_of(each)[1]: each for each in state.workloads if not each["metadata"].get("deletionTimestamp")}
+    found = {}
+    for workload in converted.workloads:
+        name = name_of(workload.document)
+        if (present := running.get(name[1])) is None:
+            continue
+        # Where an older release has left out a mount, the user may have imported its data since.
+        if name[0] != "Job" and not state.filled.isdisjoint(left_out(workload.document, present).values()):
+            continue
+        if name[1] in earlier:
+            stamp, document = earlier[name[1]]
+            # After an interrupted apply, the cluster may lack the variables and files that its manifest names.
+            if stamps[name[1]].follows(stamp) and _contents(document) == _contents(present):
+                found[name] = document
+        elif _runs_as_asked(project, workload, present, converted.shared, state):
+            found[name] = keeping.last_applied(state, present)
+    return _without_cut_off(found, converted)
+
+
+def _without_cut_off(found: dict[ObjectName, Document], converted: ConvertedProject) -> dict[ObjectName, Document]:
+    """Pods that lack the labels of their networks stay only until another service gets such a label.
+
+    Legacy (0.5.0): it made no policies for a copy with a port on 127.0.0.1.
+
+    A policy admits only pods with its label, so the first update of a database would otherwise shut out the old pods
+    of its clients.
+    """
+    asked = {name_of(each.document): each.document for each in converted.workloads}
+    lacking = {name: _networks(asked[name]) - _networks(old) for name, old in found.items()}
+    in_use = {label for each in (asked | found).values() for label in _networks(each)}
+    if all(map(in_use.isdisjoint, lacking.values())):
+        return found
+    return {name: old for name, old in found.items() if not lacking[name]}
+
+
+def _networks(workload: Document) -> set[str]:
+    return {key for key in workload["spec"]["template"]["metadata"].get("labels", ()) if key.startswith(naming.NETWORK)}
+
+
+def _contents(workload: Document) -> Any:
+    return workload["spec"]["template"]["metadata"].get("annotations", {}).get(naming.CONTENTS)
+
+
+def _runs_as_asked(
+    project: Project, workload: Workload, present: Document, shared: Sequence[Document], state: State
+) -> bool:
+    """Legacy (0.3.0): it left no stamps."""
+    new, old = overlap.as_stop_first(workload.document, present), keeping.last_applied(state, present)
+    if not same_service.is_same(present, state.owned, workload, {name_of(each): each for each in shared}):
+        return False
+    definition = next(each for name, each in project.services.items() if naming.label(name) == name_of(new)[1])
+    images, before = images_of([new]), images_of([old])
+    has_strategy = "rollingUpdate" in old["spec"].get("strategy", ()) or "update_config" in (
+        definition.get("deploy") or ()
+    )
+    return (
+        same_service.user_annotations(new["metadata"]) == same_service.user_annotations(old["metadata"])
+        and (not has_strategy or new["spec"].get("strategy") == old["spec"].get("strategy"))
+        and (same_service.is_legacy(old) or (_listed_files(old), _copies(old)) == (_listed_files(new), _copies(new)))
+        and pinning.annotated_digests([old]) in ({}, pinning.annotated_digests([new]))
+        and all(image == before[name] for name, image in images.items() if _has_own_digest(image))
+    )
+
+
+def _copies(workload: Document) -> set[str]:
+    """The names of its copies of files, which end with a digest of their names and contents."""
+    return {without_attributes(name) for _, name in references(workload) if name.startswith(COPY_PREFIX)}
+
+
+def _listed_files(workload: Document) -> list[tuple[str, int]]:
+    """The names and modes of the files in its ConfigMaps and Secrets."""
+    volumes = workload["spec"]["template"]["spec"].get("volumes", ())
+    sources = (volume.get("configMap") or volume.get("secret") or {} for volume in volumes)
+    return sorted(
+        (item["path"], item.get("mode", each.get("defaultMode", 0o644)))
+        for each in sources
+        for item in each.get("items", ())
+    )
+
+
+def _has_own_digest(image: str) -> bool:
+    return "@" in image and not image.startswith("localhost/")
+
+
+def left_out(new: Document, old: Document) -> dict[str, str]:
+    """The paths that the present rules would mount and a workload runs without, each with its claim if it has one."""
+    mounted = {
+        (each["name"], mount["mountPath"]) for each in containers_of(old) for mount in each.get("volumeMounts", ())
+    }
+    paths = {}
+    for container in containers_of(new):
+        service, places = container["name"], locations_of(new)[container["name"]]
+        for mount in (m for m in container.get("volumeMounts", ()) if (service, m["mountPath"]) not in mounted):
+            path = mount["mountPath"]
+            unnamed = anonymous.claim_name(service, path) if mount["name"].startswith(anonymous.PREFIX) else ""
+            paths[path] = places[path].claim if path in places else unnamed
+    return paths

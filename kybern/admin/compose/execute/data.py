@@ -1,0 +1,132 @@
+"""Operations on the files in a project's claims."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from kybern.admin.compose.cluster.objects import CLAIM, format_name
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.execute import data_backups
+from kybern.admin.compose.execute.base import Context, Effect, Operation
+from kybern.admin.compose.execute.data_backups import BackupFailedError
+from kybern.admin.compose.observe import claim_sources, folder_changes
+from kybern.admin.compose.observe.claim_sources import Copy
+from kybern.admin.compose.observe.folder_changes import Update
+from kybern.admin.reporting import warning
+from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.formatting import count, several, size
+
+
+@dataclass(frozen=True)
+class BackUp(Operation):
+    """Backs claims up. No backup `is_required` in a cluster that has no destination for any."""
+
+    claims: Sequence[str]
+    is_required: bool
+    # Whether a repair waits for it, so that it is given up after the limit of a wait.
+    is_urgent: bool = False
+    effect = Effect.RECORD
+
+    def describe(self) -> str:
+        return f"{_volumes(self.claims)} would be backed up"
+
+    async def run(self, context: Context) -> None:
+        names, report = several(self.claims), context.output.line
+        if self.is_urgent:
+            context.output.progress(f"backing up {names}, which --no-backup skips")
+        try:
+            async with asyncio.timeout(context.timeout if self.is_urgent else None):
+                context.backups |= await data_backups.back_up(context.client, self.claims, context.timeout, report)
+            return
+        except TimeoutError:
+            if self.is_required:
+                raise
+            cause = f"its backup has not ended after {context.timeout:g} s"
+        except BackupFailedError as error:
+            if self.is_required and not error.is_impossible:
+                raise
+            cause = error.cause
+        except StatusError as error:
+            if self.is_required:
+                raise BackupFailedError(names, error.message) from error
+            cause = error.message
+        report(warning(f"the data in {names} cannot be rolled back to before this update: {cause}"))
+
+
+@dataclass(frozen=True)
+class Restore(Operation):
+    """Gives all these claims their backups, or none."""
+
+    backups: Mapping[str, Backup]
+
+    def describe(self) -> str:
+        return f"{_volumes(self.backups)} would be restored"
+
+    def summary(self) -> str:
+        return f"{_volumes(self.backups)} restored"
+
+    async def run(self, context: Context) -> None:
+        await data_backups.restore(context.client, self.backups, context.timeout, context.output.line)
+
+
+@dataclass(frozen=True)
+class Fill(Operation):
+    """Creates a claim with files of this computer."""
+
+    copy: Copy
+    converted: ConvertedProject
+
+    def describe(self) -> str:
+        return f"{self.copy.source} ({size(self.copy.size)}) would be copied into the volume {self.copy.claim}"
+
+    def summary(self) -> str:
+        return f"{format_name((CLAIM, self.copy.claim))} created"
+
+    async def run(self, context: Context) -> None:
+        copy, report = self.copy, context.output.line
+        report(f"copying {copy.source} ({size(copy.size)})")
+        progress = partial(context.output.progress, copy.claim, total=copy.size)
+        for text in await claim_sources.fill(context.client, self.converted, copy, progress, report):
+            report(warning(text))
+        report(self.summary())
+
+
+@dataclass(frozen=True)
+class SendFiles(Operation):
+    """Sends the changed files of a folder into its claim, and records them."""
+
+    update: Update
+
+    def describe(self) -> str:
+        return f"the volume {self.update.claim} would get {count(len(self.update.changes), 'file')}"
+
+    def details(self) -> Sequence[str]:
+        return [f"{self.update.claim}/{path} would be copied" for path in self.update.changes]
+
+    def summary(self) -> str:
+        return f"{count(len(self.update.changes), 'file')} copied into the volume {self.update.claim}"
+
+    async def run(self, context: Context) -> None:
+        await folder_changes.carry_out(context.client, self.update, context.output.line)
+
+
+@dataclass(frozen=True)
+class NoteFiles(Operation):
+    """Records which files of a folder its claim has, where none has to be sent."""
+
+    update: Update
+    effect = Effect.RECORD
+
+    def describe(self) -> str:
+        return f"the files of the volume {self.update.claim} would be noted"
+
+    async def run(self, context: Context) -> None:
+        await folder_changes.carry_out(context.client, self.update, context.output.line)
+
+
+def _volumes(claims: Collection[str]) -> str:
+    return f"{'volume' if len(claims) == 1 else 'volumes'} {', '.join(claims)}"

@@ -1,0 +1,64 @@
+"""Operations that tell whether the files of claims have changed during an update."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+
+from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.execute.base import Context, Effect, Operation
+from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_files import FILES_PATH, FINGERPRINT
+from kybern.errors import UserError
+from kybern.formatting import several
+
+
+class DataChangedError(UserError):
+    """The files of a claim are not known to be as they were."""
+
+
+@dataclass(frozen=True)
+class TakeFingerprints(Operation):
+    """Notes the state of claims' files, for this command alone. A claim without an answer is left out."""
+
+    claims: Sequence[str]
+    effect = Effect.WAIT
+
+    def describe(self) -> str:
+        return f"the state of the files in {several(self.claims)} would be noted"
+
+    async def run(self, context: Context) -> None:
+        context.fingerprints.update(await read_fingerprints(context.client, self.claims))
+
+
+@dataclass(frozen=True)
+class RequireUnchanged(Operation):
+    """Raises DataChangedError unless claims still have these fingerprints."""
+
+    fingerprints: Mapping[str, str]
+    effect = Effect.WAIT
+
+    def describe(self) -> str:
+        return f"the files in {several(sorted(self.fingerprints))} would have to be unchanged"
+
+    async def run(self, context: Context) -> None:
+        names = several(sorted(self.fingerprints))
+        if await read_fingerprints(context.client, self.fingerprints) != self.fingerprints:
+            raise DataChangedError(f"the files in {names} may have changed")
+        context.output.line(f"no file in {names} has changed since before the update")
+
+
+async def read_fingerprints(client: ProjectClient, claims: Collection[str]) -> dict[str, str]:
+    """By claim, the fingerprints that can be had."""
+
+    async def read(claim: str) -> str:
+        query = {"namespace": client.namespace, "claim": claim, FINGERPRINT: "true"}
+        try:
+            return str((await client.api.get(FILES_PATH, query))[FINGERPRINT])
+        except StatusError:
+            # The role may lack the right. Legacy (0.4.0): its masters refuse the parameter.
+            return ""
+
+    answers = await asyncio.gather(*map(read, claims))
+    return {claim: answer for claim, answer in zip(claims, answers, strict=True) if answer}

@@ -1,0 +1,147 @@
+"""Operations that bring the data of another project, through its backups."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from kybern.admin import writers
+from kybern.admin.compose.cluster import parents
+from kybern.admin.compose.cluster.objects import RESOURCES, format_name, name_of
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.execute import data_backups
+from kybern.admin.compose.execute.base import Context, Effect, Operation
+from kybern.admin.compose.mounted import Parent
+from kybern.admin.compose.observe import claim_sources
+from kybern.admin.compose.ownership import Document, field_manager
+from kybern.admin.reporting import only_notices
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.helpers.backups import recovery
+from kybern.api.helpers.backups.volume_transfers import Grant, grant_secret
+from kybern.api.types import Object, decode
+from kybern.errors import UserError
+
+# What is copied must not belong to the project's field manager, whose next apply would remove it.
+_MANAGER = "kybern-inherited"
+
+
+def way_on(parent: Parent) -> str:
+    """What the user can do after a failure."""
+    text = f"{parent} has all of its data. The same command tries again"
+    start = f"{parents.command_for(parent.project, parent.namespace)} up -d --no-data"
+    return text if parent.is_copy else f"{text}, and `{start}` continues under the old name"
+
+
+@dataclass(frozen=True)
+class InParent(Operation):
+    """Runs an operation on the other project."""
+
+    parent: Parent
+    operation: Operation
+
+    def describe(self) -> str:
+        return f"in {self.parent}, {self.operation.describe()}"
+
+    async def run(self, context: Context) -> None:
+        other = replace(context, client=parents.client_of(context.client, self.parent))
+        await self.operation.run(other)
+        context.has_stopped = other.has_stopped
+
+
+@dataclass(frozen=True)
+class BackUpParent(Operation):
+    """Backs the other project's claims up."""
+
+    parent: Parent
+    # Whether a later write would be lost.
+    is_final: bool = False
+    effect = Effect.RECORD
+
+    def describe(self) -> str:
+        return f"in {self.parent}, {', '.join(self.parent.claims)} would be backed up"
+
+    async def run(self, context: Context) -> None:
+        client, claims = parents.client_of(context.client, self.parent), self.parent.claims
+        if self.is_final and (pods := await writers.writing_pods(client.api, client.namespace, claims)):
+            raise UserError(f"the pod {pods[0]} may still write to the volumes of {self.parent}", way_on(self.parent))
+        try:
+            context.parent_backups = await data_backups.back_up(client, claims, context.timeout, context.output.line)
+        except data_backups.BackupFailedError as error:
+            problem = f"the volume {error.claim} of {self.parent} cannot be backed up: {error.cause}"
+            raise UserError(problem, way_on(self.parent)) from error
+
+
+@dataclass(frozen=True)
+class Inherit(Operation):
+    """Gives all these claims the backups that `BackUpParent` has last made, or none. Missing claims are created."""
+
+    parent: Parent
+    claims: Mapping[str, Document]
+    converted: ConvertedProject
+
+    def describe(self) -> str:
+        return f"{', '.join(self.claims)} would get the files of {self.parent}"
+
+    def summary(self) -> str:
+        return f"{', '.join(self.claims)} filled from {self.parent}"
+
+    async def run(self, context: Context) -> None:
+        client, report, backups = context.client, context.output.line, context.parent_backups
+        requests = VolumeRequests(
+            client.api, client.namespace, only_notices(report), manager=field_manager(client.project)
+        )
+        name, system, fields = parents.grant_name(client), replace(client, namespace=recovery.NAMESPACE), {}
+        for claim, document in self.claims.items():
+            await data_backups.wait_until_idle(requests, claim, context.timeout)
+            await requests.settle(claim, context.timeout)
+            node = (
+                ""
+                if await requests.find(claim)
+                else await claim_sources.node_for(client, self.converted, dict(document))
+            )
+            fields[claim] = {
+                "action": "restore",
+                "backup": backups[claim],
+                "grant": name,
+                "overwrite": True,
+                "node": node,
+            }
+        uid = decode(await client.api.read(RESOURCES["Namespace"], client.namespace), Object).uid
+        secret = grant_secret(name, Grant(client.namespace, self.parent.namespace, (*backups.values(),), into_uid=uid))
+        owner = {"apiVersion": "v1", "kind": "Namespace", "name": client.namespace, "uid": uid}
+        secret["metadata"]["ownerReferences"] = [owner]
+        await system.apply(secret, force=True)
+        context.output.progress(f"copying the volumes of {self.parent}")
+        results = await requests.run_together(fields, {claim: dict(each) for claim, each in self.claims.items()})
+        await RevokeGrant("").run(context)
+        data_backups.report_restores(results, report, way_on(self.parent))
+
+
+@dataclass(frozen=True)
+class RevokeGrant(Operation):
+    """Ends the project's access to its parent's backups."""
+
+    effect = Effect.RECORD
+
+    def describe(self) -> str:
+        return "the access to the other project's backups would end"
+
+    async def run(self, context: Context) -> None:
+        system = replace(context.client, namespace=recovery.NAMESPACE)
+        await system.delete(("Secret", parents.grant_name(context.client)))
+
+
+@dataclass(frozen=True)
+class CopyObject(Operation):
+    """Copies a Secret or ConfigMap that was made by hand in the other namespace."""
+
+    document: Document
+
+    def describe(self) -> str:
+        return f"{format_name(name_of(self.document))} would be copied"
+
+    async def run(self, context: Context) -> None:
+        content = {key: value for key, value in self.document.items() if key in ("kind", "type", "data", "binaryData")}
+        copy = {"apiVersion": "v1", "metadata": {"name": name_of(self.document)[1]}, **content}
+        await context.client.apply(copy, force=False, manager=_MANAGER)
+        context.output.line(f"{format_name(name_of(copy))} copied")

@@ -1,0 +1,176 @@
+"""Operations that stop, start and wait for the pods of services."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+from kybern.admin import writers
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.objects import CRON_JOB, ObjectName, format_name, name_of
+from kybern.admin.compose.cluster.rollout import RolloutError
+from kybern.admin.compose.execute.base import Context, Effect, Operation
+from kybern.admin.compose.ownership import Document
+from kybern.claims.users import pods_of
+from kybern.errors import UserError
+
+# A container without a health check is ready as soon as it runs, even if it crashes a moment later.
+_STEADY_SECONDS = 5.0
+
+
+def _listed(names: Sequence[ObjectName]) -> str:
+    return ", ".join(name for _, name in names)
+
+
+@dataclass(frozen=True)
+class Stop(Operation):
+    """Begins to stop a workload's pods, or suspends a scheduled task and ends its Jobs."""
+
+    workload: Document
+
+    def describe(self) -> str:
+        return f"{format_name(name_of(self.workload))} would be stopped"
+
+    def summary(self) -> str:
+        return f"{format_name(name_of(self.workload))} stopped"
+
+    async def run(self, context: Context) -> None:
+        client, name = context.client, name_of(self.workload)
+        await writers.stop(client.api, self.workload)
+        # A Job that has just been made has no pod yet.
+        if name[0] == CRON_JOB and (task := await client.find(name)):
+            for job in task.get("status", {}).get("active", ()):
+                await client.delete(("Job", job["name"]))
+
+
+@dataclass(frozen=True)
+class Start(Operation):
+    """Undoes `Stop`. `replicas` is None if an `Apply` has set them, or the kind has none."""
+
+    name: ObjectName
+    replicas: int | None = None
+    is_silent: bool = False
+
+    def describe(self) -> str:
+        return f"{format_name(self.name)} would be started"
+
+    def summary(self) -> str:
+        return "" if self.is_silent else f"{format_name(self.name)} started"
+
+    async def run(self, context: Context) -> None:
+        if (workload := await context.client.find(self.name)) is None:
+            raise UserError(f"{format_name(self.name)} was deleted meanwhile", "`kybern compose up -d` creates it")
+        await writers.start(context.client.api, workload, self.replicas)
+        if not self.is_silent:
+            context.output.line(self.summary())
+
+
+@dataclass(frozen=True)
+class AwaitStopped(Operation):
+    """Waits until the pods of workloads that were stopped or deleted have ended."""
+
+    names: Sequence[ObjectName]
+    # Takes the place of their grace period, in seconds.
+    grace: int | None
+    is_silent: bool = False
+    effect = Effect.WAIT
+
+    def describe(self) -> str:
+        return f"the pods of {_listed(self.names)} would have to end"
+
+    async def run(self, context: Context) -> None:
+        context.output.progress(f"stopping {_listed(self.names)}")
+        if not await stopping.wait_for_pods(context.client, self.names, self.grace, context.output.line):
+            context.has_stopped = False
+        elif not self.is_silent:
+            for name in self.names:
+                context.output.line(f"{format_name(name)} stopped")
+
+
+@dataclass(frozen=True)
+class EndOneOffs(Operation):
+    """Removes the pods of `run`, of scheduled tasks, or both. They start without the lock, so it looks them up."""
+
+    which: Literal["commands", "scheduled tasks", "one-off pods"]
+    # None stands for all.
+    services: Collection[str] | None = None
+    grace: int | None = None
+
+    def describe(self) -> str:
+        owners = "the project" if self.services is None else ", ".join(sorted(self.services))
+        return f"any {self.which} of {owners} would be ended"
+
+    async def run(self, context: Context) -> None:
+        pods = list(filter(self._is_meant, await stopping.one_offs(context.client, self.services)))
+        if not await stopping.end_one_offs(context.client, pods, self.grace, context.output.line):
+            context.has_stopped = False
+
+    def _is_meant(self, pod: Document) -> bool:
+        if self.which == "one-off pods":
+            return True
+        has_job = len(stopping.names_of(pod)) > 1
+        return pods_of(pod) > 0 and has_job == (self.which == "scheduled tasks")
+
+
+@dataclass(frozen=True)
+class RequireStopped(Operation):
+    """Ends the plan if a pod may still run. The waits do not, so that a lost node keeps no other service running."""
+
+    problem: str
+    hint: str = ""
+    effect = Effect.WAIT
+
+    def describe(self) -> str:
+        return "the command would fail here if a pod may still run"
+
+    async def run(self, context: Context) -> None:
+        if not context.has_stopped:
+            raise UserError(self.problem, self.hint)
+
+
+@dataclass(frozen=True)
+class AwaitHealthy(Operation):
+    """Waits for workloads, before the service `before` or else at the end of a plan."""
+
+    names: Sequence[ObjectName]
+    before: str = ""
+    to_complete: bool = False
+    # Whether they also have to stay healthy for a moment.
+    is_steady: bool = False
+    # Whether the command has more to do after its last wait, such as going back.
+    keeps_lock: bool = False
+    effect = Effect.WAIT
+
+    def describe(self) -> str:
+        return f"{_listed(self.names)} would have to {'complete' if self.to_complete else 'be healthy'}"
+
+    def gives_way(self) -> bool:
+        return not self.before and not self.keeps_lock
+
+    async def run(self, context: Context) -> None:
+        steady_for = _STEADY_SECONDS if self.is_steady else 0
+        try:
+            await context.rollout.wait(self.names, to_complete=self.to_complete, steady_for=steady_for)
+        except RolloutError as error:
+            if not self.before:
+                raise
+            message = f"{error}, so the apply stops before {self.before}"
+            raise RolloutError(message, error.finding, error.hint, error.service) from None
+        if not self.before:
+            context.output.line(f"{context.client.project} is up")
+
+
+@dataclass(frozen=True)
+class ReleaseStuckPods(Operation):
+    """As `Rollout.release_stuck_pods`."""
+
+    name: ObjectName
+    # It only lets an earlier change go on.
+    effect = Effect.WAIT
+
+    def describe(self) -> str:
+        return f"outdated pods of {format_name(self.name)} that are not ready would be deleted"
+
+    async def run(self, context: Context) -> None:
+        await context.rollout.release_stuck_pods(self.name)

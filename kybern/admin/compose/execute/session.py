@@ -1,0 +1,174 @@
+"""One command's turn at a project: it holds the lock, executes plans, and enters them in the journal."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Self
+
+import msgspec
+
+from kybern import struct
+from kybern.admin.compose.cluster.lock import Lock, LostLockError, read_journal
+from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.cluster.rollout import RolloutError
+from kybern.admin.compose.cluster.state import State, read_state
+from kybern.admin.compose.execute.base import Context, Plan
+from kybern.admin.compose.execute.waves import run_wave
+from kybern.admin.compose.images.docker_builds import Uploads
+from kybern.admin.compose.notes import Note, Output, Weight
+from kybern.admin.reporting import warning
+from kybern.admin.retrying import RetryingClient, is_transient
+from kybern.admin.waiting import all_of
+from kybern.api.errors import StatusError
+from kybern.api.helpers.deploys import Command, Deploy, Result
+from kybern.errors import UserError
+from kybern.formatting import sentence
+
+_MAX_CHANGES = 30
+_MAX_NOTES = 1000
+# Seconds for which a command that is ending tries to give the lock up. It expires anyway.
+_RELEASE_TIMEOUT = 5.0
+
+
+class Session:
+    """Use it with `async with`. It is also the `Output` of its operations. Methods raise UserError and StatusError."""
+
+    def __init__(
+        self,
+        client: ProjectClient,
+        output: Output,
+        command: Command,
+        *,
+        timeout: float = 300.0,
+        dry_run: bool = False,
+        all_notes: bool = True,
+    ) -> None:
+        self.client = replace(client, api=RetryingClient(client.api, output.line))
+        self.lock = Lock(self.client, command.verb, output.line)
+        # That of the old name, during a rename.
+        self.other_lock: Lock | None = None
+        self.uploads = Uploads(self.client.api, output.line)
+        self.command = command
+        # As `Deploy.commit`.
+        self.commit = ""
+        # As `Context.fingerprints`.
+        self.fingerprints: dict[str, str] = {}
+        self._output = output
+        self._timeout = timeout
+        self._dry_run = dry_run
+        self._all_notes = all_notes or dry_run
+        self._notes: set[str] = set()
+        self._has_ended_project = False
+
+    async def __aenter__(self) -> Self:
+        if self._dry_run:
+            self.lock.journal = (await read_journal(self.client))[0].at(datetime.now(UTC))
+        else:
+            await self.lock.acquire()
+        return self
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, RolloutError):
+            await self._end(Result.FAILED)
+        journal = self.lock.journal
+        is_interrupted = isinstance(error, asyncio.CancelledError) and not self._dry_run
+        if is_interrupted and journal.abandoned().unfinished not in (None, journal.unfinished):
+            self.line(warning(f"{self.client.project} may be half changed; `kybern status` says how to finish"))
+        with suppress(StatusError, TimeoutError):
+            async with asyncio.timeout(_RELEASE_TIMEOUT):
+                await all_of([self.lock.release(forget=self._has_ended_project), self.uploads.close()])
+
+    def line(self, text: str) -> None:
+        """Report a step."""
+        self._output.line(text)
+
+    def progress(self, title: str, done: int = 0, total: int = 0) -> None:
+        """Show what takes time."""
+        self._output.progress(title, done, total)
+
+    def notes(self, notes: Sequence[Note], standing: Collection[Note] = ()) -> None:
+        """Show the notes that are new. One about data counts as new each time, unless it is a `standing` one."""
+        shown = []
+        for note in notes:
+            digest = hashlib.sha256(msgspec.json.encode(note)).hexdigest()[:8]
+            is_known = digest in self.lock.journal.notes and (note.weight is not Weight.DATA or note in standing)
+            if digest not in self._notes and (self._all_notes or not is_known):
+                shown.append(note)
+            self._notes.add(digest)
+        self._output.notes(shown)
+
+    def next_number(self, state: State) -> int:
+        """The number of the next deploy. The journal may have been deleted without the history."""
+        numbers = [deploy.number for deploy in self.lock.journal.deploys]
+        numbers += [entry.number for entry in state.history.entries.values()]
+        return max(*numbers, *state.history.earlier) + 1
+
+    async def execute(self, plan: Plan, state: State) -> None:
+        """Carry out a plan that was made for this state, or print it in a dry run."""
+        if self._dry_run:
+            for line in plan.describe():
+                self.line(line)
+            return
+        await self._begin(plan, state)
+        context = Context(self.client, self, self._timeout, self.uploads, state.history, fingerprints=self.fingerprints)
+        gave_way = False
+        try:
+            for wave in plan.waves():
+                for lock in filter(None, (self.lock, self.other_lock)):
+                    await lock.confirm()
+                if gave_way := wave[0].gives_way():
+                    await self.lock.give_way()
+                await run_wave(wave, context)
+        except LostLockError:
+            # All was applied, but a success must be that of this command's own manifests.
+            if not gave_way or not (await read_state(self.client)).history.current.has(
+                context.history.current.revision
+            ):
+                raise
+        except RolloutError:
+            # The caller may still go back, so the deploy runs until the session ends.
+            raise
+        except (UserError, StatusError) as error:
+            is_away = isinstance(error, StatusError) and is_transient(error)
+            await self._end(Result.CUT_OFF if is_away else Result.FAILED)
+            raise
+        self._has_ended_project = plan.ends_project
+        await self._end(Result.SUCCEEDED if plan.is_verified else Result.APPLIED)
+
+    async def _end(self, result: Result) -> None:
+        """Note how the deploy has ended, and which notes it has shown."""
+        journal = self.lock.journal.ended(result)
+        if self.command.is_whole and self.command.has_file and self.command.verb == "up":
+            journal = struct.replace(journal, notes=tuple(sorted(self._notes))[:_MAX_NOTES])
+        if journal != self.lock.journal:
+            # The work is over, and its own outcome is what the user must hear.
+            with suppress(LostLockError, StatusError):
+                await self.lock.update(lambda _: journal)
+
+    async def _begin(self, plan: Plan, state: State) -> None:
+        cut_off = self.lock.journal.unfinished
+        finishes = cut_off is not None and (self.command.is_whole or self.command == cut_off.command)
+        if not plan.is_deploy and not finishes:
+            return
+        if self.lock.refusal:
+            self.line(warning(f"this command has no lock, and is not listed in the history: {self.lock.refusal}"))
+        changes = [*plan.images, *filter(None, (operation.summary() for operation in plan.operations))]
+        if len(changes) > _MAX_CHANGES:
+            changes[_MAX_CHANGES:] = [f"and {len(changes) - _MAX_CHANGES} more"]
+        deploy = Deploy(
+            self.next_number(state),
+            datetime.now(UTC),
+            self.lock.holder.user,
+            self.command,
+            Result.RUNNING,
+            self.commit,
+            tuple(map(sentence, changes)),
+            plan.revision,
+        )
+        # A deploy that still runs is the failed one that this plan undoes.
+        await self.lock.update(lambda journal: journal.ended(Result.FAILED).with_deploy(deploy))

@@ -1,0 +1,369 @@
+"""Fills a project's new claims from this computer, as `kybern volume import` does. An existing claim is left alone."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shlex
+import stat
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.objects import CLAIM, ProjectClient, containers_of, name_of
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.service import anonymous
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.convert.storage import claims, local_docker, local_files
+from kybern.admin.compose.convert.storage.grouping import claims_of
+from kybern.admin.compose.convert.storage.local_docker import DockerError
+from kybern.admin.compose.convert.storage.local_files import Tree
+from kybern.admin.compose.convert.storage.mac_owners import HandedOverArchive, Handover, is_from_a_mac
+from kybern.admin.compose.convert.storage.model import DockerVolume, Origin
+from kybern.admin.compose.execute import handover
+from kybern.admin.compose.images.docker_builds import has_docker
+from kybern.admin.compose.mounted import Record, locations_of
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import field_manager
+from kybern.admin.reporting import only_notices
+from kybern.admin.volumes import archives
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.backups.volume_transfers import new_claim
+from kybern.api.helpers.pods import node_affinity
+from kybern.api.helpers.volume_binding import same_node_as
+from kybern.api.types import Node, Pod
+from kybern.api.wellknown import LABEL_HOSTNAME
+from kybern.document import Document
+from kybern.errors import UserError
+from kybern.formatting import several
+
+_NO_DATA = "--no-data starts without it"
+_CONTINUE = "no service was changed; the next apply continues with the volumes that are still missing"
+
+
+@dataclass(frozen=True)
+class Copy:
+    """A claim to create, and what it gets. `size` is in bytes, and 0 if unknown."""
+
+    claim: str
+    origin: Origin
+    size: int
+    # Whether Docker reads the path, and not this process.
+    by_engine: bool = False
+
+    @property
+    def source(self) -> str:
+        """The origin, for people."""
+        return str(self.origin.path if isinstance(self.origin, Tree) else self.origin)
+
+    @property
+    def is_data(self) -> bool:
+        """Whether a service may have written what is copied."""
+        if isinstance(self.origin, Path):
+            return self.by_engine or local_files.has_content(self.origin)
+        return isinstance(self.origin, DockerVolume)
+
+    @property
+    def is_only_here(self) -> bool:
+        """Whether other checkouts of the project lack what is copied."""
+        return self.is_data and not (isinstance(self.origin, Path) and local_files.is_as_checked_out(self.origin))
+
+
+def new_claims(converted: ConvertedProject, present: Collection[str]) -> set[str]:
+    """The claims that the project needs, and that are not among those `present`. Pure."""
+    used = {claim for workload in converted.workloads for claim in claims_of(workload.document)}
+    # The claims of a StatefulSet's template are not among its pods' volumes.
+    used |= {name for kind, name in map(name_of, converted.shared) if kind == CLAIM}
+    return used.difference(present)
+
+
+def record_after(before: Record, converted: ConvertedProject, copies: Sequence[Copy], *, done: bool = True) -> Record:
+    """The project's record with this apply's mounts and copies. Unless those are `done`, they may still fail. Pure."""
+    data = [copy for copy in copies if copy.is_only_here]
+    newer = Record(
+        converted.record.entries,
+        tuple(copy.claim for copy in data),
+        dict(converted.names),
+        tuple(claim for claim in converted.names if (CLAIM, claim) in converted.external),
+        {copy.claim: copy.source if isinstance(copy.origin, DockerVolume) else "" for copy in data if done},
+        renamed=converted.renamed,
+    )
+    created = new_claims(converted, ()) if done else set()
+    return msgspec.structs.replace(before.updated(newer), deleted=tuple(sorted(set(before.deleted) - created)))
+
+
+def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -> tuple[list[Copy], list[Note]]:
+    """What there is to copy, and what stands in the way. Blocks."""
+    new = new_claims(converted, state.filled)
+    origins = {claim: origin for claim, origin in converted.origins.items() if claim in new}
+    copies = [Copy(claim, origin, origin.size) for claim, origin in origins.items() if isinstance(origin, Tree)]
+    # A mount of a single file cannot start without the file.
+    paths = {c: path for c, path in origins.items() if isinstance(path, Path) and (with_data or path.is_file())}
+    volumes = {claim: origin for claim, origin in origins.items() if isinstance(origin, DockerVolume) and with_data}
+    notes: list[Note] = []
+    mapped = _with_mapped_owners(paths.values())
+    for claim, path in paths.items():
+        try:
+            copies.append(Copy(claim, path, local_files.readable_size(path), by_engine=path in mapped))
+        except OSError as error:
+            if path in mapped:
+                copies.append(Copy(claim, path, 0, by_engine=True))
+                continue
+            problem = f"{path} cannot be read whole: {error.filename}: {error.strerror}"
+            notes.append(_blocker(f"{problem}. {local_files.SUDO_ADVICE}"))
+    notes += (note for copy in copies for note in _foreign_owner(converted, copy))
+    notes += _on_the_engines_machine(converted, new if with_data else (), copies)
+    unnamed = {claim for claim in new if claim.startswith(anonymous.PREFIX) and with_data}
+    has_folders = any(copy.is_data for copy in copies)
+    if (has_folders or volumes or unnamed) and has_docker():
+        try:
+            copies += _from_docker(volumes | _anonymous_volumes(converted.project, unnamed))
+            notes += map(_blocker, _in_use(copies))
+            notes += _starting_empty(volumes, copies)
+        except DockerError as error:
+            if has_folders and not error.is_stopped:
+                notes.append(_blocker(f"Docker does not say whether containers still write to the folders: {error}"))
+            elif names := several(sorted({*volumes, *unnamed})):
+                notes.append(docker_is_silent(names, error, state))
+    else:
+        notes += _starting_empty(volumes, copies)
+    for claim in sorted((new & state.claims.keys()) - {copy.claim for copy in copies}):
+        problem = f"the volume {claim} waits for an import, and this apply copies nothing into it"
+        notes.append(_blocker(f"{problem}. Fill it with `kybern volume import`, or delete the claim"))
+    return copies, notes
+
+
+def _with_mapped_owners(paths: Collection[Path]) -> set[Path]:
+    """The paths that a rootless Docker has written to. Only that engine knows which owners its containers saw."""
+    # If Docker does not answer, the search for running writers reports that.
+    with contextlib.suppress(DockerError):
+        if paths and has_docker() and local_docker.is_rootless_here():
+            containers = local_docker.containers()
+            mounted = (path for path in paths if local_docker.mounting(path, containers) and os.access(path, os.R_OK))
+            return {*filter(local_files.has_subordinate_owner, paths), *filter(local_files.has_content, mounted)}
+    return set()
+
+
+def _starting_empty(volumes: Mapping[str, DockerVolume], copies: Sequence[Copy]) -> list[Note]:
+    """Another user or context may have the engine with the data, so the note names the one that was asked."""
+    if not (absent := sorted(volumes.keys() - {copy.claim for copy in copies})):
+        return []
+    names = ", ".join(f"{claim} ({volumes[claim].name})" for claim in absent)
+    cause = f"{local_docker.engine_name()} lacks them" if has_docker() else "there is no `docker` command to ask"
+    return [Note("", "volumes", f"these start empty, because {cause}: {names}", Weight.DATA)]
+
+
+def _on_the_engines_machine(converted: ConvertedProject, new: Collection[str], copies: Sequence[Copy]) -> list[Note]:
+    """A project that has run through a remote context has written to that machine's folders, and not to ours."""
+    folders = {claim: folder for claim, folder in converted.folders.items() if claim in new}
+    if not folders or not has_docker() or not local_docker.is_on_another_machine():
+        return []
+    engine, mounts, notes = local_docker.engine_name(), {}, []
+    # Without an answer, each folder still gets its note.
+    with contextlib.suppress(DockerError):
+        mounts = {
+            mount.source: f"{container.name.lstrip('/')}:{mount.destination}/."
+            for container in local_docker.containers()
+            for mount in container.mounts or ()
+            if mount.writable
+        }
+    for claim, folder in folders.items():
+        there = mounts.get(str(folder.path))
+        text = f"{engine} runs on another machine, and the folder {folder.shown} of that machine is not copied"
+        if there is None or any(copy.claim == claim and copy.is_only_here for copy in copies):
+            notes.append(
+                Note("", "volumes", f"{text}. Import data from there with `kybern volume import`", Weight.DATA)
+            )
+            continue
+        command = f"docker cp {shlex.quote(there)} - | kybern volume import {claim} - -n {converted.namespace}"
+        namespace = f"create the namespace {converted.namespace} if it is missing"
+        notes.append(_blocker(f"{text}. Stop the project, {namespace}, and run `{command}`; {_NO_DATA}"))
+    return notes
+
+
+def _foreign_owner(converted: ConvertedProject, copy: Copy) -> Iterator[Note]:
+    """An engine may show containers other owners than the files have here. A Mac's files are handed over instead."""
+    if not isinstance(copy.origin, Path) or copy.by_engine or not copy.is_data:
+        return
+    if is_from_a_mac(status := copy.origin.stat()):
+        return
+    for document in (workload.document for workload in converted.workloads):
+        for container in containers_of(document):
+            context, places = container.get("securityContext", {}), locations_of(document)[container["name"]]
+            paths = {path for path, place in places.items() if place.claim == copy.claim}
+            writes = any(m["mountPath"] in paths and not m.get("readOnly") for m in container.get("volumeMounts", ()))
+            # Without `user:`, the image chooses. Then only an owner that rootless Docker has mapped stands out.
+            user = context.get("runAsUser")
+            is_foreign = (
+                status.st_uid >= local_files.FIRST_SUBORDINATE_ID if user is None else user not in (0, status.st_uid)
+            )
+            is_open = status.st_mode & stat.S_IWOTH or (
+                status.st_mode & stat.S_IWGRP and status.st_gid == context.get("runAsGroup")
+            )
+            if writes and is_foreign and not is_open:
+                text = (
+                    f"{copy.source} belongs to the user {status.st_uid}, and its copy keeps that owner, so the service "
+                    "may not be able to write to it. If Docker shows other owners, let it read the files: "
+                    f"`docker cp CONTAINER:{min(paths)}/. - | kybern volume import {copy.claim} - "
+                    f"-n {converted.namespace} --overwrite`"
+                )
+                yield Note(container["name"], "volumes", text, Weight.DATA)
+
+
+def volumes_left_behind(converted: ConvertedProject, state: State) -> list[Note]:
+    """For an apply that cannot inspect images: Docker's volumes that a new service would start without. Blocks."""
+    running = {container["name"] for workload in state.workloads for container in containers_of(workload)}
+    mounted = {
+        container["name"]: {mount["mountPath"].rstrip("/") for mount in container.get("volumeMounts", ())}
+        for workload in converted.workloads
+        for container in containers_of(workload.document)
+        if container["name"] not in running
+    }
+    try:
+        containers = local_docker.containers() if mounted and has_docker() else []
+    except DockerError as error:
+        return [docker_is_silent("the images' VOLUMEs", error, state)]
+    notes = []
+    for container in containers:
+        service = container.service_in(converted.project)
+        paths = mounted.get(naming.label(service)) if service else None
+        for mount in container.mounts or ():
+            if paths is not None and mount.name and mount.destination not in paths:
+                text = f"Docker has data for {mount.destination}. Add that bare path to `volumes:`; {_NO_DATA}"
+                notes.append(Note(service, "volumes", text, Weight.BLOCKS))
+    return notes
+
+
+def docker_is_silent(volumes: str, error: DockerError, state: State) -> Note:
+    """This stops only a project's first apply. Later applies often come from CI, whose `docker` has no engine."""
+    if state.workloads:
+        text = f"Docker cannot be asked for the data of {volumes}, so none is copied: {error}"
+        return Note("", "volumes", text, Weight.DATA)
+    remedy = "Start Docker" if error.is_stopped else "Apply as a user for whom `docker ps` works"
+    return _blocker(f"Docker may have the data of {volumes}. {remedy}; {_NO_DATA}. The error: {error}")
+
+
+def _blocker(text: str) -> Note:
+    return Note("", "volumes", text, Weight.BLOCKS)
+
+
+def _anonymous_volumes(project: str, wanted: set[str]) -> dict[str, DockerVolume]:
+    """By claim, the volumes that the first container of each service has at the paths of these claims."""
+    volumes: dict[str, DockerVolume] = {}
+    for container in sorted(local_docker.containers() if wanted else (), key=lambda container: container.name):
+        if service := container.service_in(project):
+            for mount in container.mounts or ():
+                if mount.name and (claim := anonymous.claim_name(naming.label(service), mount.destination)) in wanted:
+                    volumes.setdefault(claim, DockerVolume(mount.name))
+    return volumes
+
+
+def _from_docker(volumes: Mapping[str, DockerVolume]) -> list[Copy]:
+    names = local_docker.volume_names() if volumes else set()
+    present = {claim: volume for claim, volume in volumes.items() if volume.name in names}
+    sizes = local_docker.volume_sizes() if present else {}
+    return [Copy(claim, volume, sizes.get(volume.name, 0)) for claim, volume in present.items()]
+
+
+def _in_use(copies: Sequence[Copy]) -> Iterator[str]:
+    sources = [copy.origin for copy in copies if copy.is_data and not isinstance(copy.origin, Tree)]
+    containers = local_docker.containers() if sources else []
+    for source in sources:
+        if writers := local_docker.writers(source, containers):
+            problem = f"{source} cannot be copied while {several(writers)} may write to it"
+            yield f"{problem}. Run `docker compose stop` first; {_NO_DATA}"
+
+
+async def fill(
+    client: ProjectClient,
+    converted: ConvertedProject,
+    copy: Copy,
+    progress: Callable[[int], object],
+    warn: Callable[[str], object],
+) -> Sequence[str]:
+    """Create a claim with its files, or leave no claim. `progress` gets the bytes sent. Returns warnings.
+
+    `warn` is told beforehand what the copy pushes out of the trash, and whether an interrupted copy continues.
+
+    Raises:
+        UserError, StatusError: when the copy fails.
+    """
+    own = next((document for document in converted.shared if name_of(document) == (CLAIM, copy.claim)), None)
+    # The claim of an external volume does not become the project's.
+    document = claims.with_room_for(own or new_claim(copy.claim, ConvertOptions.volume_size), copy.size)
+    manager = field_manager(client.project) if own else ""
+    requests = VolumeRequests(client.api, client.namespace, only_notices(warn), manager=manager)
+    request = {"action": "import", "node": await node_for(client, converted, document)}
+    warnings: list[str] = []
+    path = _with_own_owners(copy)
+    change = await handover.for_claim(client, converted, copy.claim, path, warn) if path else None
+    archive = archives.Rereadable(lambda: _handed_over(_archive(copy, warnings.append), change))
+    try:
+        results = await requests.run_together(
+            {copy.claim: request}, {copy.claim: document}, archive, progress, size=copy.size or None
+        )
+    finally:
+        archive.close()
+    if (result := results[copy.claim]).phase == "Failed":
+        raise UserError(f"copying {copy.source} into the volume {copy.claim} has failed: {result.message}", _CONTINUE)
+    return [*warnings, *result.warnings]
+
+
+def _with_own_owners(copy: Copy) -> Path | None:
+    """The source, if its copy would have owners of this computer. Docker tells those that its containers have seen."""
+    if isinstance(copy.origin, Tree):
+        return copy.origin.path if copy.origin.attributes else None
+    return copy.origin if isinstance(copy.origin, Path) and not copy.by_engine else None
+
+
+def _handed_over(pieces: Generator[bytes, None, None], change: Handover | None) -> Generator[bytes, None, None]:
+    with contextlib.closing(pieces):
+        yield from archives.in_pieces(map(HandedOverArchive(change).feed, pieces)) if change else pieces
+
+
+def _archive(copy: Copy, warn: Callable[[str], None]) -> Generator[bytes, None, None]:
+    if isinstance(copy.origin, Tree):
+        yield from archives.in_pieces(copy.origin.archive())
+        return
+    if isinstance(copy.origin, DockerVolume) or copy.by_engine:
+        yield from local_docker.archive(copy.origin)
+    else:
+        yield from archives.packed(copy.origin, warn)
+    # A container may have started since the plan was made. The node keeps nothing of an archive that does not end.
+    try:
+        problems = list(_in_use([copy])) if has_docker() else []
+    except DockerError as error:
+        problems = [] if error.is_stopped else [str(error)]
+    if problems:
+        raise UserError(problems[0], _CONTINUE)
+
+
+async def node_for(client: ProjectClient, converted: ConvertedProject, claim: Document) -> str:
+    """A node that the claim's services may run on; empty if the cluster can choose. It does not know their pods yet."""
+    name, neighbours = claim["metadata"]["name"], same_node_as(claim["metadata"].get("annotations", {}))
+    users = (each.document for each in converted.workloads if claims_of(each.document) & {name, *neighbours})
+    pods = [msgspec.convert(workload["spec"]["template"], Pod) for workload in users]
+    devices = {key for pod in pods for each in pod.spec.containers for key in each.resources.limits if "/" in key}
+    if not devices and not any(pod.spec.node_selector or "nodeAffinity" in (pod.spec.affinity or {}) for pod in pods):
+        return ""
+    if any(
+        each["metadata"]["name"] in neighbours and each["spec"].get("volumeName") for each in await client.all(CLAIM)
+    ):
+        return ""
+    try:
+        nodes = [msgspec.convert(document, Node) for document in await client.all("Node")]
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        return pods[0].spec.node_selector.get(LABEL_HOSTNAME, "")
+    for node in nodes:
+        usable = node.ready and not node.spec.unschedulable and devices <= node.status.allocatable.keys()
+        tolerated = all(node_affinity.tolerates(pod, node, "NoSchedule", "NoExecute") for pod in pods)
+        if usable and tolerated and all(node_affinity.matches_node_affinity(pod, node) for pod in pods):
+            return node.name
+    raise UserError(f"no node meets the constraints of the services that use the volume {name}", _CONTINUE)

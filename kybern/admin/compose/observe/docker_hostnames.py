@@ -1,0 +1,40 @@
+"""Finds the host names under which services have written the data that an apply copies. Asks this computer's Docker.
+
+RabbitMQ and others keep their data in a folder of that name, and would start empty under another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.storage import local_docker
+from kybern.admin.compose.convert.storage.local_docker import Container, DockerError
+from kybern.admin.compose.images.docker_builds import has_docker
+from kybern.admin.compose.mounted import DOCKER_HOSTNAME
+from kybern.admin.compose.observe.claim_sources import new_claims
+
+
+def of_moving_services(converted: ConvertedProject, state: State) -> dict[str, str]:
+    """By DNS label, the host names of the services with data that have never run in the cluster. Blocks."""
+    stateful = {w.document["metadata"]["name"] for w in converted.workloads if w.document["kind"] == "StatefulSet"}
+    mounted = state.mounted()
+    services = stateful - {*mounted.services, *mounted.record.last_images, *mounted.record.hostnames}
+    # The plan of the copies says whether Docker answers.
+    with suppress(DockerError):
+        if services and new_claims(converted, state.filled) and has_docker():
+            return of_containers(local_docker.containers(), converted.project, services)
+    return {}
+
+
+def of_containers(containers: Sequence[Container], project: str, services: Collection[str]) -> dict[str, str]:
+    """The generated host name of each service's first container, whose volumes are the ones that are copied. Pure."""
+    hostnames: dict[str, str] = {}
+    for container in sorted(containers, key=lambda each: each.name):
+        service = container.service_in(project)
+        if service and naming.label(service) in services and DOCKER_HOSTNAME.fullmatch(container.hostname):
+            hostnames.setdefault(naming.label(service), container.hostname)
+    return hostnames

@@ -1,0 +1,218 @@
+"""Reads all that the plan of an apply or a rollback depends on. It changes nothing, and raises StatusError."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from functools import cached_property
+
+import msgspec
+
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, name_of, references
+from kybern.admin.compose.cluster.parents import Inheritance
+from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.draft import older_versions
+from kybern.admin.compose.draft.options import ApplyOptions
+from kybern.admin.compose.draft.partial_apply import Scope
+from kybern.admin.compose.images.inspection import Inspector
+from kybern.admin.compose.mounted import COPY_PREFIX, Mounted
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.observe import claim_sources, exposure, folder_changes, leftovers, other_projects
+from kybern.admin.compose.observe.claim_sources import Copy
+from kybern.admin.compose.observe.dry_runs import Step, is_part, try_out
+from kybern.admin.compose.observe.folder_changes import Update
+from kybern.admin.compose.observe.leftovers import Removals
+from kybern.admin.compose.ownership import COPY, role_of
+from kybern.admin.compose.plan.data_at_risk import other_images
+from kybern.admin.compose.plan.guards import claim_changes
+from kybern.admin.compose.releases import failed_releases
+from kybern.admin.writers import is_stopped
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.deploys import Journal
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.types import Pod
+from kybern.claims import gathering
+from kybern.claims.whereabouts import Facts
+
+# A service that keeps crashing is ready now and then, so one look does not show that it works.
+_PROBATION_SECONDS = 5.0
+
+
+@dataclass(frozen=True)
+class Goal:
+    """What is to be applied, on top of what, and how."""
+
+    converted: ConvertedProject
+    state: State
+    # The project's storage, under the names that it has after its renames.
+    mounted: Mounted
+    options: ApplyOptions
+    scope: Scope = field(default_factory=Scope)
+    # The objects that go without --remove-orphans if the project no longer has them.
+    unwanted: Collection[ObjectName] = ()
+    inheritance: Inheritance | None = None
+
+    @cached_property
+    def removals(self) -> Removals:
+        """What becomes of the objects that the project no longer has."""
+        found = leftovers.removals(self.converted, self.state, self.mounted.renamed)
+        outdated = [name for name in found.outdated if name[0] not in WORKLOADS or name[1] not in self.scope.idle]
+        orphans = leftovers.of_removed_services(found.orphans, self.converted, self.state)
+        outdated += [name for name in orphans if self.options.prune or name in self.unwanted]
+        return Removals(outdated, [name for name in orphans if name not in outdated], found.unlabelled)
+
+    @property
+    def spared(self) -> list[ObjectName]:
+        """The workloads that stay as they are, with their other objects. Their tasks stay suspended if they are."""
+        names = [name_of(each.document) for each in self.converted.workloads if not self.scope.starts(each.document)]
+        tasks = stopping.tasks_of(self.state, [name for name in names if name in self.state.owned])
+        return [*names, *tasks, *self.converted.kept]
+
+
+@dataclass(frozen=True)
+class Observed:
+    """What the cluster and this computer say about a goal."""
+
+    steps: Mapping[ObjectName, Step]
+    # Where the data of the claims is, and who uses them.
+    facts: Facts
+    notes: Sequence[Note] = ()
+    copies: Sequence[Copy] = ()
+    # Whether something keeps this computer's data from being read, which also hides whether there is any.
+    is_data_hidden: bool = False
+    updates: Sequence[Update] = ()
+    networks_to_join: Sequence[str] = ()
+    # The copies of files that no pod or workload names.
+    unused_copies: Collection[ObjectName] = ()
+    # As `has_recovered`.
+    has_recovered: bool = False
+
+    @property
+    def has_namespace(self) -> bool:
+        """Whether the project's namespace was there before this command."""
+        return not any(kind == "Namespace" and step.changes for (kind, _), step in self.steps.items())
+
+
+async def observe(client: ProjectClient, goal: Goal) -> Observed:
+    """Look at the cluster and at this computer."""
+    converted, state, options, removals = goal.converted, goal.state, goal.options, goal.removals
+    frees_some = bool(removals.outdated or removals.orphans)
+    (steps, notes), (copies, about_copies) = await asyncio.gather(
+        try_out(client, converted, state, force=options.force, frees_some=frees_some, spared=goal.spared),
+        asyncio.to_thread(claim_sources.plan_copies, converted, state, with_data=options.with_data),
+    )
+    # The files of a claim that is yet to be filled cannot be compared with this computer's.
+    due = goal.inheritance.due if goal.inheritance else ()
+    settled = replace(converted, folders={claim: each for claim, each in converted.folders.items() if claim not in due})
+    updates, about_updates = await folder_changes.plan_updates(client, settled, state, with_data=options.with_data)
+    notes += await exposure.conflicts(client, converted.shared, state, removals.outdated, force=options.force)
+    notes += await other_projects.obstacles(
+        client, converted, state, copies, options.consent, with_data=options.with_data, policy=options.policy
+    )
+    return Observed(
+        steps,
+        await _facts(client, goal, copies),
+        notes=[*about_copies, *notes, *about_updates],
+        copies=copies,
+        is_data_hidden=any(note.weight is Weight.BLOCKS for note in about_copies),
+        updates=updates,
+        networks_to_join=await other_projects.networks_to_join(client, converted),
+        unused_copies=await _unused_copies(client, goal),
+    )
+
+
+async def about_nodes(inspector: Inspector, goal: Goal) -> list[Note]:
+    """What it means for new services that nodes are old, or cannot inspect images."""
+    converted, state = goal.converted, goal.state
+    notes = list(older_versions.ignored_requests(converted, inspector.older_nodes))
+    notes += older_versions.ignored_extras(converted, inspector.nodes_without_extras)
+    notes += older_versions.ignored_site_keys(converted, inspector.nodes_with_older_proxy)
+    if inspector.is_unable and not goal.options.force:
+        notes += older_versions.unmounted_claims(converted, state)
+    if inspector.is_unable and goal.options.with_data:
+        notes += await asyncio.to_thread(claim_sources.volumes_left_behind, converted, state)
+    if inspector.obstacle:
+        text = "no VOLUME of a new image gets a claim until a later apply can inspect the image"
+        notes.append(Note("", "images", f"{text}: {inspector.obstacle}", Weight.DATA))
+    return notes
+
+
+async def judge_release(client: ProjectClient, state: State, journal: Journal) -> State:
+    """Return the state in which a release that nobody has waited for counts as failed if it has never worked.
+
+    Ask before its pods are replaced or stopped, because they are the only evidence.
+    """
+    if (applied_at := failed_releases.applied_unseen_at(state.history, journal)) is None:
+        return state
+    pods = [msgspec.convert(document, Pod) for document in await client.labelled("Pod")]
+    return replace(
+        state, has_failed=failed_releases.has_never_worked(state.history, pods, applied_at, datetime.now(UTC))
+    )
+
+
+async def has_recovered(client: ProjectClient, state: State) -> bool:
+    """Whether the services of an unfinished apply have become healthy after its command ended.
+
+    Ask before they are changed or stopped. Otherwise the next way back would skip that apply, and give up all that
+    was written under it.
+    """
+    if (revision := state.history.unfinished) is None or state.has_failed:
+        return False
+    previous = state.history.previous.revision
+    # With new images, a wrong no would cost rows. So an edit by hand counts only against an apply that has none.
+    is_edit = previous is not None and not other_images(revision.documents, previous)
+    for document in revision.documents:
+        present = state.owned.get(name_of(document))
+        if present is None or other_images([present], revision):
+            return False
+        if is_stopped(present) and not is_stopped(document):
+            return False
+        # An apply that was cut off may have left the old service, which is healthy too.
+        wanted, stored = document["spec"]["template"], present["spec"]["template"]
+        if not is_part(wanted["metadata"], stored["metadata"]):
+            return False
+        before = (each["spec"]["template"] for each in state.history.previous.workloads if is_edit)
+        # An edit that only removes a field is part of the old template too.
+        if any(is_part(old, stored) and not (is_part(wanted, stored) and is_part(old, wanted)) for old in before):
+            return False
+    try:
+        names = list(map(name_of, revision.documents))
+        await Rollout(client, 0, lambda _: None).wait(names, steady_for=_PROBATION_SECONDS)
+    except RolloutError:
+        return False
+    return True
+
+
+async def _facts(client: ProjectClient, goal: Goal, copies: Sequence[Copy]) -> Facts:
+    """As much as the apply has to know. Most applies create no claim and change no mount, and ask nothing."""
+    converted, state = goal.converted, goal.state
+    if any(not claim.startswith(COPY_PREFIX) for claim in claim_sources.new_claims(converted, state.filled)):
+        patience = gathering.PATIENT if any(copy.is_data for copy in copies) else gathering.BRIEF
+        # The project may have had an earlier namespace, and must not start on stale files. Only administrators see
+        # that data, and they are told whose it is.
+        return replace(await gathering.gather(client.api, client.namespace, patience=patience), adopted=None)
+    if goal.options.renews_volumes or claim_changes.changes_mounts(converted, state.workloads):
+        return await gathering.gather_live(client.api, client.namespace)
+    claims = [msgspec.convert(claim, StorageObject) for claim in state.claims.values()]
+    return Facts(client.namespace, claims, workloads=state.workloads)
+
+
+async def _unused_copies(client: ProjectClient, goal: Goal) -> set[ObjectName]:
+    unused = {name for name, document in goal.state.owned.items() if role_of(document) == COPY}
+    unused -= {*map(name_of, goal.converted.shared), *references(goal.state.workloads)}
+    if not unused:
+        return unused
+    try:
+        unused -= set(references(await client.labelled("Pod", *WORKLOADS)))
+        revisions = await client.labelled("ReplicaSet", "ControllerRevision")
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        return set()
+    # `kubectl rollout undo` needs the files of earlier revisions. Claims are too large to keep for all of those.
+    return unused - {name for name in references(revisions) if name[0] != CLAIM}

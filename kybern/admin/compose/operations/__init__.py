@@ -1,1 +1,0 @@
-"""The operations that plans consist of. Each one both describes and performs its step."""

@@ -1,0 +1,188 @@
+"""Which services get other images, and which data those can change. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+
+import msgspec
+
+from kybern.admin.compose.cluster.objects import CLAIM, containers_of, images_of, references, services_of
+from kybern.admin.compose.cluster.revisions import Revision
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.storage.copies import without_attributes
+from kybern.admin.compose.draft.draft import Draft
+from kybern.admin.compose.images import pinning
+from kybern.admin.compose.mounted import COPY_PREFIX
+from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.plan.guards.claim_changes import written_folders
+from kybern.api.helpers import replication
+from kybern.api.helpers.backups import volume_backups
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.kinds.core.volumes import PROVISIONER, STORAGE_PROVISIONER
+from kybern.claims.users import users_in
+from kybern.config.rules.volume_backup import NEVER
+
+_CODE_SUFFIXES = (
+    ".php",
+    ".py",
+    ".rb",
+    ".js",
+    ".mjs",
+    ".cjs",
+    ".ts",
+    ".pl",
+    ".lua",
+    ".sh",
+    ".sql",
+    ".jar",
+    ".war",
+    ".dll",
+)
+
+
+@dataclass
+class Reach:
+    """The data that some services write to, and that of the services they depend on, which they may migrate."""
+
+    # The claims that can be backed up.
+    claims: list[str] = field(default_factory=list)
+    # The other claims and the folders of nodes, each with the reason why it cannot.
+    unprotected: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def names(self) -> list[str]:
+        """All of it."""
+        return sorted({*self.claims, *self.unprotected})
+
+
+def within_reach(converted: ConvertedProject, services: Collection[str], state: State) -> Reach:
+    """The data that these services can change."""
+    reached, claims, reach = set(services), set[str](), Reach()
+    # Dependents come after their dependencies, so one pass from the end finds all.
+    for workload in reversed(converted.workloads):
+        if reached.isdisjoint(services_of(workload.document)):
+            continue
+        # Services that share a network share a workload, and depend on each other.
+        reached.update(workload.after, services_of(workload.document))
+        claims |= written_claims(workload.document, reached, state)
+        for _, folder in written_folders(workload.document):
+            reach.unprotected[folder] = "it is a folder of a node"
+    for claim in sorted(claims):
+        if why := _why_left_out(msgspec.convert(state.claims[claim], StorageObject), converted):
+            reach.unprotected[claim] = why
+        else:
+            reach.claims.append(claim)
+    return reach
+
+
+def written_claims(workload: Document, services: Collection[str], state: State) -> set[str]:
+    """The claims with data that these services of a workload can write to."""
+    claims = set()
+    for user in users_in([workload], state.claims):
+        if user.writes and user.container in services and not user.claim.startswith(COPY_PREFIX):
+            claims.add(user.claim)
+    return {claim for claim in claims & state.claims.keys() if state.claims[claim]["spec"].get("volumeName")}
+
+
+def _why_left_out(claim: StorageObject, converted: ConvertedProject) -> str:
+    annotations = claim.metadata.annotations
+    if (CLAIM, claim.name) in converted.external:
+        return "it is external, and others may write to it"
+    if annotations.get(volume_backups.SCHEDULE) == NEVER:
+        return f"its annotation {volume_backups.SCHEDULE} is {NEVER}"
+    is_built_in = claim.spec.get("storageClassName") in ("local", "replicated")
+    if not is_built_in and annotations.get(STORAGE_PROVISIONER) not in (PROVISIONER, replication.PROVISIONER):
+        return "its storage class is not one that Kybern backs up"
+    return ""
+
+
+def versions_of(workloads: Iterable[Document]) -> dict[str, str]:
+    """By service, its image, with the digest of one that the user has pushed."""
+    workloads = list(workloads)
+    pushed = pinning.annotated_digests(workloads)
+    images = images_of(workloads)
+    return {service: f"{image}@{pushed[image]}" if image in pushed else image for service, image in images.items()}
+
+
+def code_of(workloads: Iterable[Document]) -> dict[str, frozenset[str]]:
+    """By service, the copies of mounted files that hold code. Their names change with their contents."""
+    code = {}
+    for workload in workloads:
+        volumes = {volume["name"]: volume for volume in workload["spec"]["template"]["spec"].get("volumes", ())}
+        for container in containers_of(workload):
+            mounted = (volumes.get(mount["name"], {}) for mount in container.get("volumeMounts", ()))
+            names = (name for volume in mounted if _may_hold_code(volume) for _, name in references(volume))
+            code[container["name"]] = frozenset(without_attributes(n) for n in names if n.startswith(COPY_PREFIX))
+    return code
+
+
+def _may_hold_code(volume: Document) -> bool:
+    """A copy that is too large for a ConfigMap does not list its files, and is rarely mere configuration."""
+    items = (volume.get("configMap") or volume.get("secret") or {}).get("items", ())
+    is_program = (item["path"].endswith(_CODE_SUFFIXES) or item.get("mode", 0) & 0o111 for item in items)
+    return "persistentVolumeClaim" in volume or any(is_program)
+
+
+def releases_of(workloads: Iterable[Document]) -> dict[str, tuple[str, frozenset[str]]]:
+    """By service, its image and its mounted code. New code migrates data as a new image does, so both are updates."""
+    workloads = list(workloads)
+    code = code_of(workloads)
+    return {service: (version, code[service]) for service, version in versions_of(workloads).items()}
+
+
+def updated_services(draft: Draft, converted: ConvertedProject) -> set[str]:
+    """The services that get another image or other code than they have, or last had."""
+    state, exact = draft.state, draft.pins.exact
+    before = state.record.last_images | versions_of(state.workloads)
+    covered = draft.scope.covered(converted)
+    asked = versions_of(draft.asked()) if before and versions_of(covered).keys() - before.keys() else {}
+    orphans = [(w, name) for w in state.workloads for name in services_of(w) - converted.services]
+
+    def predecessors(workload: Document, name: str) -> set[str]:
+        """The services whose place a new one takes, or whose next image it is the first to run."""
+        claims = written_claims(workload, [name], state)
+        return {
+            *(old for old, new in draft.settings.mounted.renamed.items() if new == name),
+            *(old for each, old in orphans if claims & written_claims(each, [old], state)),
+            *(other for other, image in asked.items() if image == asked.get(name)),
+        }
+
+    renamed = draft.settings.mounted.renamed
+    had = {
+        renamed.get(name, name): code
+        for name, code in code_of([*state.history.current.workloads, *state.workloads]).items()
+    }
+    with_new_code = {name for name, code in code_of(covered).items() if had.get(name, code) != code}
+    return with_new_code | {
+        name
+        for workload in covered
+        for name, image in versions_of([workload]).items()
+        for old in ({name} if name in before else predecessors(workload, name) & before.keys())
+        if _identity(exact(old, before[old])) != _identity(exact(old, image))
+    }
+
+
+def _identity(image: str) -> str:
+    """A built image is named after its service, so only its digest says whether it is the same."""
+    return image.partition("@")[2] if image.startswith("localhost/") and "@" in image else image
+
+
+def other_images(workloads: Iterable[Document], revision: Revision) -> set[str]:
+    """The services of these workloads whose images or code are not those of a revision."""
+    earlier = releases_of(revision.documents)
+    return {service for service, release in releases_of(workloads).items() if earlier.get(service) != release}
+
+
+def newcomers(draft: Draft, converted: ConvertedProject) -> dict[str, str]:
+    """By service, the images that are new to a project that has run, and that reach its data."""
+    state = draft.state
+    before = state.record.last_images | versions_of(state.workloads)
+    known = {_identity(image).partition("@")[0] for image in before.values()}
+    found = {}
+    for service, image in versions_of(draft.scope.covered(converted)).items():
+        is_new = service not in before and _identity(image).partition("@")[0] not in known
+        if before and is_new and within_reach(converted, [service], state).names:
+            found[service] = image
+    return found

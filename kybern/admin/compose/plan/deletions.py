@@ -1,0 +1,311 @@
+"""Decides what goes with a project or with some of its services, and what has to stay. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+import msgspec
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.objects import (
+    CLAIM,
+    CRON_JOB,
+    ObjectName,
+    format_name,
+    images_of,
+    references,
+    service_of,
+)
+from kybern.admin.compose.cluster.state import State, record_name
+from kybern.admin.compose.convert.https_choices import choices_name
+from kybern.admin.compose.convert.service import anonymous
+from kybern.admin.compose.convert.storage import claim_names, every_node
+from kybern.admin.compose.convert.storage.volumes import external_objects
+from kybern.admin.compose.load.project import Project
+from kybern.admin.compose.mounted import FOLDER_PREFIX, Mounted, Record
+from kybern.admin.compose.observe import folder_changes
+from kybern.admin.compose.ownership import COPY, Document, role_of
+from kybern.admin.compose.plan.data_at_risk import versions_of
+from kybern.admin.compose.plan.guards import protections
+from kybern.admin.compose.policy import OLDER, Policy
+from kybern.admin.reporting import warning
+from kybern.api.helpers.claims_at_stake import describe_claim
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.claims.users import users_in
+from kybern.claims.whereabouts import Facts, locate
+from kybern.errors import UserError
+from kybern.formatting import several
+
+_LASTING = ("Deployment", "StatefulSet", "DaemonSet", CRON_JOB)
+_ALL_DATA = "--volumes --all-data"
+
+
+@dataclass(frozen=True)
+class Deletion:
+    """What a delete does."""
+
+    # The objects to delete, in order.
+    doomed: Sequence[ObjectName]
+    # The record to store before that; None if it goes too, or stays as it is.
+    record: Record | None
+    # What to say before and after.
+    warnings: Sequence[str]
+    remarks: Sequence[str]
+    # Whether the next apply needs what stays, so that the namespace stays too.
+    keeps_data: bool
+    # The objects that stay because they are not the project's alone.
+    spared: Sequence[ObjectName]
+
+
+def plan_deletion(
+    name: str,
+    owned: Mapping[ObjectName, Document],
+    *,
+    volumes: bool,
+    project: Project | None = None,
+    facts: Facts | None = None,
+    policy: Policy = OLDER,
+    all_data: bool = False,
+) -> Deletion:
+    """What goes with a project: its data only with `volumes`, and nothing that is external or that others use.
+
+    Under `kybern compose`, only that data goes which Docker would delete, unless the user asks for `all_data`.
+
+    Raises:
+        UserError: when the record is damaged, and is to stay.
+    """
+    facts, everything = facts or Facts(""), volumes and (all_data or not policy.deletes_like_compose)
+    state = State(name, owned, {claim: document for (kind, claim), document in owned.items() if kind == CLAIM})
+    try:
+        mounted = state.mounted()
+    except UserError:
+        if not everything:
+            raise
+        mounted = Mounted()
+    external = {(CLAIM, claim) for claim in mounted.record.external}
+    if project is not None:
+        named = claim_names.of_volumes(project, mounted)
+        external = external - {(CLAIM, claim) for claim in named.values()} | external_objects(project, named)
+    claims = [each[1] for each in owned if each[0] == CLAIM and each not in external and role_of(owned[each]) != COPY]
+    chosen = claims if everything else _removed_by_docker(claims, mounted, project) if volumes else []
+    staying = [(CLAIM, claim) for claim in claims if claim not in chosen]
+    record = mounted.record.updated(Record(copied=mounted.copied))
+    folders = [] if everything else [str(entry.location) for entry in record.entries if entry.location.node]
+    borrowed = _borrowed(name, owned, record, facts)
+    warnings, reasons = _at_stake(name, chosen, facts)
+    reasons |= dict.fromkeys(borrowed, "no apply has created")
+    remarks = [
+        f"Kept: the volume {claim}, which {why}. `kubectl delete pvc {claim} -n {facts.namespace}` deletes it."
+        for claim, why in reasons.items()
+    ]
+    spared = [*(each for each in owned if each in external), *((CLAIM, claim) for claim in reasons)]
+    deleted = {claim for claim in chosen if (CLAIM, claim) not in spared}
+    # The next apply finds the data through the record.
+    keeps_data = bool(staying or folders or borrowed) and not everything
+    kept = [*spared, *staying, *(folder_changes.record_name(name, claim) for _, claim in staying)]
+    record = _after_down(state, state.workloads, deleted) if keeps_data else _remainder(record, deleted, spared)
+    if (original := mounted.record.original) is not None and not keeps_data and not everything:
+        # An emptied copy must not take the original's hosts either.
+        record = msgspec.structs.replace(record, parent=msgspec.structs.replace(original, phase=""))
+    if keeps_data or record != Record():
+        kept.append(record_name(name))
+    option = _ALL_DATA if policy.deletes_like_compose else "--volumes"
+    if staying and volumes:
+        remarks.append(_as_in_docker(staying))
+    elif staying:
+        way = "--volumes" if len(_removed_by_docker(claims, mounted, project)) == len(claims) else option
+        remarks.append(f"Kept, with their data: {', '.join(map(format_name, staying))}. {way} removes them.")
+    if folders:
+        remarks.append(f"The next apply uses {', '.join(folders)} again. {option} forgets that, and leaves the files.")
+    remarks += _on_each_node(mounted, mounted.services) if volumes else ()
+    protected, about_routes = _protected(name, owned, option, removes=everything)
+    kept += protected
+    remarks += about_routes
+    keeps_data = keeps_data or bool(protected)
+    # Without them, the next apply would take a site down, or publish a host that was kept private.
+    if (choices := choices_name(name)) in owned and not everything:
+        # Legacy (0.3.0): scripts count on it that `kybern delete` removes the namespace of a project without data.
+        if keeps_data := keeps_data or policy.deletes_like_compose:
+            kept.append(choices)
+            remarks.append(f"Kept: the choices of --https and --no-route-labels. {option} removes them.")
+        else:
+            remarks.append("The choices of --https and --no-route-labels are forgotten; give them to the next apply.")
+    doomed = [each for each in owned if each not in kept]
+    is_stored = record != Record() and (record != mounted.record or not keeps_data)
+    return Deletion(doomed, record if is_stored else None, warnings, remarks, keeps_data, spared)
+
+
+def _protected(
+    project: str, owned: Mapping[ObjectName, Document], option: str, *, removes: bool
+) -> tuple[list[ObjectName], list[str]]:
+    """The Ingresses that stay because the next apply would create them unprotected, and what to say."""
+    kept, remarks = [], list[str]()
+    for name, document in owned.items():
+        if not (added := protections.added_to(document, project)):
+            continue
+        if removes:
+            remarks.append(warning(f"the next apply creates {format_name(name)} without {added}"))
+        else:
+            kept.append(name)
+            remarks.append(f"Kept: {format_name(name)}, with what was added by hand: {added}. {option} removes it.")
+    return kept, remarks
+
+
+def _at_stake(project: str, claims: Sequence[str], facts: Facts) -> tuple[list[str], dict[str, str]]:
+    """A warning for each of these claims that can go, and for each of the others why it cannot."""
+    warnings, reasons = [], {}
+    for found in (locate(facts, claim) for claim in claims):
+        others = [user for user in found.users if user.project != project and not user.leaving]
+        if needers := sorted({str(user) for user in others if user.kind in _LASTING}):
+            reasons[found.name] = f"is used by {several(needers)}"
+        elif found.claim is not None:
+            also = f" It is also used by {several(sorted(set(map(str, others))))}." if others else ""
+            warnings.append(_announce(found.claim, facts) + also)
+    return warnings, reasons
+
+
+def _announce(claim: StorageObject, facts: Facts) -> str:
+    """What to say before a claim is deleted."""
+    text = f"Deleting the volume {describe_claim(claim, datetime.now(UTC))}."
+    for volume in facts.volumes:
+        if volume.name == claim.spec.get("volumeName") and volume.spec.get("persistentVolumeReclaimPolicy") == "Retain":
+            return f"{text} Its files stay in pv/{volume.name}, whose reclaim policy is Retain."
+    return text
+
+
+def _removed_by_docker(claims: Sequence[str], mounted: Mounted, project: Project | None) -> list[str]:
+    """Those claims that stand for what `docker compose down --volumes` deletes: the volumes of the active services."""
+    record = mounted.record
+    # An interrupted `--all-data` leaves claims that the record no longer knows.
+    folders = {claim for claim in claims if claim.startswith(FOLDER_PREFIX) and claim not in record.volumes}
+    folders |= {entry.location.claim for entry in record.entries}
+    if project is None:
+        return [claim for claim in claims if claim not in folders]
+    mounts = (mount for service in project.services.values() for mount in (service.get("volumes") or {}).values())
+    keys = {mount.get("source") for mount in mounts if mount.get("type") == "volume"}
+    named = {claim for key, claim in claim_names.of_volumes(project, mounted).items() if key in keys}
+    inactive = [naming.label(service) for service in project.inactive]
+
+    def is_anonymous(name: str) -> bool:
+        return name.startswith(anonymous.PREFIX) and not any(anonymous.is_claim_of(each, name) for each in inactive)
+
+    return [c for c in claims if c in named or (c not in folders and is_anonymous(record.volumes.get(c, c)))]
+
+
+def _as_in_docker(staying: Sequence[ObjectName]) -> str:
+    return (
+        f"Kept, with their data: {', '.join(map(format_name, staying))}. As in Docker, --volumes spares mounted "
+        f"folders, and volumes that no active service mounts. {_ALL_DATA} removes those too."
+    )
+
+
+def _on_each_node(mounted: Mounted, services: Iterable[str]) -> list[str]:
+    paths = {place.path for service in services for place in mounted.services.get(service, {}).values()}
+    own = sorted(filter(every_node.is_own_folder, paths))
+    return [f"Kept on each node, with their data: {', '.join(own)}. The next apply uses them again."] if own else []
+
+
+def _after_down(state: State, workloads: Sequence[Document], deleted: Collection[str]) -> Record:
+    """The record of a project that stays, once these workloads and claims are gone."""
+    mounted, services = state.mounted(), images_of(workloads)
+    last_mounts = {**mounted.record.last_mounts, **{service: {} for service in services}}
+    for user in users_in(workloads, ()):
+        if user.writes and user.claim not in deleted:
+            last_mounts[user.container][user.path] = user.claim
+    record = mounted.record.updated(Record(copied=mounted.copied, deleted=tuple(mounted.copied.keys() & deleted)))
+    used = {place.claim for service in services for place in mounted.services.get(service, {}).values() if place.claim}
+    filled = tuple(claim for claim in record.filled if claim not in deleted)
+    return msgspec.structs.replace(
+        record,
+        filled=filled,
+        last_images=record.last_images | versions_of(workloads),
+        last_mounts={service: mounts for service, mounts in last_mounts.items() if mounts},
+        last_used=tuple(sorted(used.union(mounted.record.last_used))),
+    )
+
+
+def _borrowed(project: str, owned: Collection[ObjectName], record: Record, facts: Facts) -> list[str]:
+    """The claims that have the project's data although no apply has created them, as after an undelete or a restore."""
+    return [
+        claim.name
+        for claim in facts.claims
+        if claim.name in record.claims
+        and (CLAIM, claim.name) not in owned
+        and claim.metadata.labels.get(naming.PROJECT, project) == project
+    ]
+
+
+def _remainder(record: Record, deleted: Collection[str], spared: Collection[ObjectName]) -> Record:
+    """What must outlast a project: which sources are out of date, and what the remaining claims stand for."""
+    gone = {*record.deleted, *deleted}.intersection(record.copied)
+    volumes = {claim: name for claim, name in record.volumes.items() if (CLAIM, claim) in spared}
+    entries = tuple(entry for entry in record.entries if (CLAIM, entry.location.claim) in spared)
+    if not gone and not volumes and not entries:
+        return Record()
+    external = tuple(claim for claim in record.external if claim in volumes)
+    renamed = tuple(claim for claim in record.renamed if claim in volumes)
+    hostnames = record.hostnames if volumes or entries else {}
+    return Record(entries, (), volumes, external, record.copied, tuple(sorted(gone)), renamed, hostnames=hostnames)
+
+
+def plan_part(
+    state: State,
+    names: Sequence[ObjectName],
+    facts: Facts,
+    *,
+    volumes: bool,
+    all_data: bool,
+    named: Collection[str] = (),
+) -> Deletion:
+    """What goes with some workloads: their tasks and ports, and with `volumes` the claims that nothing else uses.
+
+    The claims of folders go only with `all_data`. If the user has `named` services, those that merely go with them keep
+    their claims.
+
+    Raises:
+        UserError: when the record is damaged.
+    """
+    mounted, workloads = state.mounted(), [state.owned[name] for name in names]
+    services = images_of(workloads).keys()
+    doomed = [*stopping.tasks_of(state, names), *names]
+    used = {claim for kind, claim in references([state.owned[name] for name in doomed]) if kind == CLAIM}
+    own = {claim for claim in used if (CLAIM, claim) in state.owned and role_of(state.owned[CLAIM, claim]) != COPY}
+    claims = sorted(own.difference(mounted.record.external)) if volumes else []
+    chosen = claims if all_data else _removed_by_docker(claims, mounted, None)
+    taken_along = services - set(map(naming.label, named)) if named else set()
+    bystanders = [user for user in users_in(workloads, chosen) if user.container in taken_along]
+    warnings, deleted = [], []
+    for found in (locate(facts, claim) for claim in chosen):
+        if others := sorted({str(u) for u in found.users if (u.kind, u.name) not in doomed and not u.leaving}):
+            warnings.append(f"Kept: the volume {found.name}, which is used by {several(others)}.")
+        elif owners := sorted({user.container for user in bystanders if user.claim == found.name}):
+            warnings.append(f"Kept: the volume {found.name} of {several(owners)}, which you have not named.")
+        elif found.claim is not None:
+            deleted.append(found.name)
+            warnings.append(_announce(found.claim, facts))
+    going = {*services, *map(naming.label, named)}
+    doomed += [name for name, each in state.owned.items() if name[0] == "Service" and service_of(each) in going]
+    for claim in deleted:
+        doomed += [
+            name for name in ((CLAIM, claim), folder_changes.record_name(state.project, claim)) if name in state.owned
+        ]
+    staying = [(CLAIM, claim) for claim in claims if claim not in chosen]
+    remarks = [_as_in_docker(staying)] if staying else []
+    remarks += _on_each_node(mounted, services) if volumes else ()
+    remarks += _of_removed(state, going - services, deleted) if volumes else ()
+    record = _after_down(state, workloads, deleted)
+    return Deletion(doomed, record if record != mounted.record else None, warnings, remarks, keeps_data=True, spared=())
+
+
+def _of_removed(state: State, services: Collection[str], deleted: Collection[str]) -> list[str]:
+    """Only a workload's claims are deleted, so a user who resets a service without one must learn that they stay."""
+    last_mounts = state.mounted().record.last_mounts
+    return [
+        warning(f"{service} has no container, so its volume {claim} stays; to delete it, bring {service} up first")
+        for service in sorted(services)
+        for claim in sorted(set(last_mounts.get(service, {}).values()).difference(deleted))
+        if (CLAIM, claim) in state.owned
+    ]

@@ -1,0 +1,94 @@
+"""Orders the deletions of `down` and `rm`. A service ends before those that it depends on."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.objects import CLAIM, CRON_JOB, WORKLOADS, ObjectName, format_name
+from kybern.admin.compose.cluster.slots import EARLIER, secret_name
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.execute.base import Plan
+from kybern.admin.compose.execute.objects import Delete, DeleteNamespace
+from kybern.admin.compose.execute.pods import AwaitStopped, EndOneOffs
+from kybern.admin.compose.execute.records import StoreRecord, TakeDown
+from kybern.admin.compose.ownership import RECORD, role_of
+from kybern.admin.compose.plan.deletions import Deletion
+from kybern.admin.compose.plan.sequence import Operations
+from kybern.admin.compose.policy import COMPOSE, Policy
+from kybern.api.helpers.ingress_order import width
+
+
+@dataclass(frozen=True)
+class DownOptions:
+    """The user's options."""
+
+    volumes: bool = False
+    all_data: bool = False
+    # Takes the place of the pods' grace periods, in seconds.
+    grace: int | None = None
+    policy: Policy = COMPOSE
+
+
+def plan_down(
+    state: State, deletion: Deletion, options: DownOptions, *, owns_namespace: bool, has_recovered: bool = False
+) -> Plan:
+    """Remove a whole project, and the namespace that it owns if that holds nothing else."""
+    operations = Operations(state, has_recovered=has_recovered)
+    if state.owned:
+        _end_workloads(operations, state, deletion, None, options)
+    kept: set[ObjectName] = set()
+    keeps_history = options.policy.deletes_like_compose and deletion.keeps_data
+    # Many projects are updated with `down` and `up`, and many people type `down` when an update has failed.
+    if keeps_history and not options.volumes:
+        operations.note(TakeDown("for a later --rollback"))
+        kept = state.history.needs | {secret_name(state.project, slot) for slot in (*state.history.entries, EARLIER)}
+    _delete_rest(operations, state, deletion, kept)
+    namespace = ("Namespace", state.namespace)
+    if deletion.keeps_data:
+        return Plan(operations.all, ends_project=not keeps_history)
+    if owns_namespace and deletion.spared:
+        operations.tell(f"Kept: {format_name(namespace)}, because it holds {format_name(deletion.spared[0])}.")
+    elif owns_namespace:
+        operations.add(DeleteNamespace("an apply has created it", namespace, deletion.record))
+    elif not deletion.doomed:
+        operations.tell(f"There is nothing of {state.project} in the namespace {state.namespace}.")
+    return Plan(operations.all, ends_project=True)
+
+
+def plan_removal(
+    state: State, deletion: Deletion, services: Collection[str], options: DownOptions, *, has_recovered: bool = False
+) -> Plan:
+    """Remove some services."""
+    operations = Operations(state, has_recovered=has_recovered)
+    _end_workloads(operations, state, deletion, services, options)
+    _delete_rest(operations, state, deletion, ())
+    return Plan(operations.all)
+
+
+def _end_workloads(
+    operations: Operations, state: State, deletion: Deletion, services: Collection[str] | None, options: DownOptions
+) -> None:
+    operations.tell(*deletion.warnings)
+    if deletion.record is not None:
+        operations.add(StoreRecord("the next apply must know where the data is", deletion.record))
+    for name in deletion.doomed:
+        if name[0] == CRON_JOB:
+            operations.add(Delete("no task may start while its service ends", name))
+    operations.add(EndOneOffs("their services go", "one-off pods", services, options.grace))
+    workloads = [name for name in deletion.doomed if name[0] in WORKLOADS]
+    groups = stopping.in_stop_order(workloads, stopping.dependencies(state))
+    for group in groups:
+        operations.add(*(Delete("", name) for name in group))
+        if options.policy.deletes_like_compose or group is not groups[-1]:
+            operations.add(AwaitStopped("", group, options.grace, is_silent=True))
+
+
+def _delete_rest(operations: Operations, state: State, deletion: Deletion, kept: Collection[ObjectName]) -> None:
+    for name in sorted(deletion.doomed, key=lambda name: width(state.owned[name]), reverse=True):
+        if name[0] not in (CRON_JOB, *WORKLOADS) and name not in kept:
+            role = role_of(state.owned[name])
+            cause = "--volumes" if name[0] == CLAIM and not role else "its services go"
+            operations.add(Delete(cause, name, is_silent=role == RECORD))
+    operations.tell(*deletion.remarks)

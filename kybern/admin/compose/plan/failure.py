@@ -1,0 +1,54 @@
+"""Decides whether a failed update may go back by itself, and what to tell the user if not."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kybern.admin.compose.cluster.history import History
+from kybern.admin.compose.cluster.objects import images_of
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.observe.observation import Goal
+from kybern.admin.compose.plan.data_at_risk import other_images, within_reach
+from kybern.api.types import Pod
+from kybern.formatting import several
+
+
+def touched_data(goal: Goal, state: State, pods: Sequence[Pod]) -> list[str]:
+    """The claims and folders that a newer image than those of the previous apply may have changed.
+
+    `goal` is that of the failed apply, and `state` is from after it.
+    """
+    previous = state.history.previous
+    if previous.revision is None:
+        return []
+    newer, images = other_images(state.workloads, previous.revision), images_of(state.workloads)
+    services = {service for service in newer if _may_have_run(service, images[service], pods)}
+    # An earlier attempt may have run yet another image, whose pods are gone.
+    if (attempt := goal.state.history.unfinished) is not None and not previous.has(attempt):
+        services |= other_images(attempt.documents, previous.revision) & other_images(state.workloads, attempt)
+    used = previous.backups.claims if previous.backups.phase == "used" else ()
+    return sorted({*within_reach(goal.converted, services, state).names, *used})
+
+
+def _may_have_run(service: str, image: str, pods: Sequence[Pod]) -> bool:
+    own = [pod for pod in pods if any((each.name, each.image) == (service, image) for each in pod.spec.containers)]
+    statuses = [status for pod in own for status in pod.status.container_statuses if status.name == service]
+    # Without a pod, nothing says that an earlier one has not run.
+    return not own or any(status.container_id or status.restart_count for status in statuses)
+
+
+def ways_back(touched: Sequence[str], history: History) -> str:
+    """Both ways, and what each loses."""
+    text = (
+        f"a new image may have changed the data in {several(touched)}, so nothing was rolled back. "
+        "--rollback returns to the previous apply and loses no data, but the old image must cope with any migration"
+    )
+    saved = history.entries[history.data_source].backups.claims
+    if saved:
+        text += (
+            f". --rollback --with-data also restores {', '.join(sorted(saved))}, "
+            "and loses all that was written there since the backup before the update"
+        )
+    if unsaved := [name for name in touched if name not in saved]:
+        text += f". There is no such backup of {', '.join(unsaved)}"
+    return text

@@ -1,0 +1,106 @@
+"""Puts a goal before every guard, and collects what they demand. An apply and a rollback both pass here."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.objects import WORKLOADS, ObjectName, name_of, services_of
+from kybern.admin.compose.draft import renames
+from kybern.admin.compose.notes import Note, require_no_blockers
+from kybern.admin.compose.observe.dry_runs import Action, Step
+from kybern.admin.compose.observe.observation import Goal, Observed
+from kybern.admin.compose.plan.guards import (
+    claim_changes,
+    deleted_claims,
+    moved_out,
+    openings,
+    parent_conflicts,
+    protections,
+    renewal,
+    restrictions,
+)
+from kybern.admin.compose.plan.guards.protections import Protection
+from kybern.admin.reachability import Gain
+from kybern.claims.users import has_ended
+
+
+@dataclass
+class Demands:
+    """What has to happen to objects."""
+
+    steps: dict[ObjectName, Step]
+    notes: list[Note]
+    # Workloads that hand a claim on, or get a new one. They are deleted first, and created again in their turn.
+    stop_first: Sequence[ObjectName] = ()
+    # Pods that are on their way out, and still write to a claim that another is to get.
+    awaited: Sequence[ObjectName] = ()
+    # Claims that are deleted once those workloads have stopped, and are created empty.
+    renewed: Sequence[ObjectName] = ()
+    # The claims that services go on with although their data has moved out.
+    stale_claims: Sequence[str] = ()
+    # What new Ingresses take over from the present ones.
+    inherited: Mapping[ObjectName, Protection] = field(default_factory=dict)
+    # The workloads and tasks that earlier operations of the plan stop.
+    stopped: Collection[ObjectName] = ()
+    # The access that the changes open, which the user is told of.
+    gains: Sequence[Gain] = ()
+
+    @property
+    def changed_workloads(self) -> set[str]:
+        """The names of the workloads that are created or changed."""
+        return {name for (kind, name), step in self.steps.items() if kind in WORKLOADS and step.changes}
+
+
+def check_goal(goal: Goal, seen: Observed) -> Demands:
+    """Raises BlockedError if something stands in the way."""
+    converted, options, removed = goal.converted, goal.options, goal.removals.outdated
+    consent = replace(options.consent, force=options.force, no_data=seen.is_data_hidden or not options.with_data)
+    facts = replace(seen.facts, has_namespace=seen.has_namespace)
+    verdict = claim_changes.judge(converted, goal.mounted, facts, seen.copies, removed=removed, consent=consent)
+    notes = [*verdict.notes, *converted.notes, *seen.notes]
+    notes += renames.changed_hostnames(converted, goal.state, goal.mounted.renamed)
+    demands = Demands(_with_recreated(goal, seen.steps), notes, verdict.stop_first, verdict.awaited)
+    if options.renews_volumes:
+        staying = replace(facts, workloads=[each for each in facts.workloads if name_of(each) not in removed])
+        renewed = renewal.plan(converted, goal.scope.recreated - goal.scope.idle, staying)
+        demands.stop_first = list(dict.fromkeys((*renewed.users, *demands.stop_first)))
+        demands.renewed = renewed.claims
+        demands.steps |= dict.fromkeys((*renewed.users, *renewed.claims), Step(Action.CREATE))
+        demands.notes += renewed.notes
+    changed = [each.document for each in converted.workloads if name_of(each.document)[1] in demands.changed_workloads]
+    demands.notes += deleted_claims.notes(goal.state, changed)
+    demands.stale_claims = moved_out.stale_claims(goal.state, goal.scope.covered(converted))
+    demands.notes += moved_out.notes(goal.state, demands.stale_claims, converted.namespace, with_data=options.with_data)
+    demands.inherited, about_routes = protections.plan(converted, goal.state, removed, goal.mounted.renamed)
+    demands.notes += about_routes
+    demands.notes += parent_conflicts.notes(converted, goal.state, goal.inheritance, consent)
+    if goal.inheritance is not None:
+        demands.inherited = protections.from_parent(converted, goal.state, goal.inheritance.state) | demands.inherited
+    states = [goal.state, *([goal.inheritance.state] if goal.inheritance is not None else [])]
+    demands.notes += restrictions.notes(converted, states, goal.mounted.renamed, demands.inherited)
+    if removed or any(step.changes for step in demands.steps.values()):
+        demands.gains = openings.find_in_apply(
+            converted, states, goal.mounted.renamed, demands.inherited, removed=removed, spared=set(goal.spared)
+        )
+        demands.notes += openings.refuse_ways_around(demands.gains, converted)
+    require_no_blockers(demands.notes, strict=options.strict)
+    return demands
+
+
+def _with_recreated(goal: Goal, observed: Mapping[ObjectName, Step]) -> dict[ObjectName, Step]:
+    """Workloads get new pods if the user asks for them, unless they get them anyway."""
+    steps = dict(observed)
+    for document in filter(goal.scope.starts, goal.scope.covered(goal.converted)):
+        name = name_of(document)
+        present, step = goal.state.owned.get(name), steps.get(name)
+        if present is None or step is None or step.action not in (Action.KEEP, Action.CHANGE):
+            continue
+        asked = set(goal.scope.recreated)
+        # A task that has ended runs again if the user names it.
+        if has_ended(present):
+            asked.update(map(naming.label, (*goal.options.services, *goal.options.rerun)))
+        if asked & services_of(document):
+            steps[name] = replace(step, action=Action.RUN_AGAIN if name[0] == "Job" else Action.RECREATE)
+    return steps

@@ -1,0 +1,205 @@
+"""Decides what becomes of the access that an apply or a rollback would open. Pure.
+
+`kybern.admin.reachability` finds the gains. An apply carries them out and prints them, because the user's file asks
+for them. A rollback has no file, so it leaves closed what is closed now. Otherwise it would publish a database's port
+again that its owner has closed since the update.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from msgspec import structs
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.objects import POLICY, ObjectName, containers_of, name_of, service_of
+from kybern.admin.compose.cluster.revisions import Revision
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.https.ingresses import backend_of, place_of, with_maintenance_of
+from kybern.admin.compose.draft import keeping
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.plan.guards.protections import Protection, added_to
+from kybern.admin.reachability import Door, Gain, Guard, address_of, find_gains
+from kybern.api.helpers.docker_network import LOCALHOST
+from kybern.api.helpers.ingress_annotations import in_maintenance
+
+_FIELDS = {Door.SITE: "https", Door.PORT: "ports", Door.PODS: "networks"}
+
+
+def find_in_apply(
+    converted: ConvertedProject,
+    states: Sequence[State],
+    renamed: Mapping[str, str],
+    inherited: Mapping[ObjectName, Protection],
+    *,
+    removed: Collection[ObjectName],
+    spared: Collection[ObjectName],
+) -> list[Gain]:
+    """Return the gains of an apply, which leaves the `spared` objects as they are.
+
+    The first of the `states` is the project's, and a second one its parent's.
+    """
+    state = states[0]
+    after = {name: document for name, document in state.owned.items() if name not in removed}
+    for document in (each for each in converted.manifests() if name_of(each) not in spared):
+        stored = state.owned.get(name := name_of(document))
+        by_hand = added_to(stored, state.project) if stored is not None else inherited.get(name, Protection())
+        annotations = {**document["metadata"].get("annotations", {}), **by_hand.annotations}
+        after[name] = {**document, "metadata": {**document["metadata"], "annotations": annotations}}
+        if stored is not None and (ranges := stored.get("spec", {}).get("loadBalancerSourceRanges")):
+            after[name] = {**after[name], "spec": {**document["spec"], "loadBalancerSourceRanges": ranges}}
+    before = _present(state) if state.workloads or len(states) == 1 else _present(states[-1])
+    gains = find_gains(before.values(), after.values(), renamed)
+    # The policy that lets a published port through opens nothing by itself.
+    return [gain for gain in gains if gain.way.through.kind != POLICY]
+
+
+def refuse_ways_around(gains: Sequence[Gain], converted: ConvertedProject) -> Iterator[Note]:
+    """Yield a blocking note for each port that takes the place of a restricted site.
+
+    That is what a file for development does when its override for production was forgotten.
+    """
+    with_sites = {backend_of(each) for each in converted.shared if each["kind"] == "Ingress"}
+    for gain in gains:
+        if gain.way.door is Door.PORT and gain.lost - {Guard.MAINTENANCE} and gain.way.workload not in with_sites:
+            text = (
+                f"it would lose its site, and be {gain}. If a file is missing from the command, add it with -f. "
+                "To open the service, first apply the site without its restrictions, or apply once without the port"
+            )
+            yield Note(gain.way.workload, "ports", text, Weight.BLOCKS)
+
+
+def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]:
+    """Return an earlier revision that opens nothing, with a note for each way in that it loses.
+
+    Its routes must have the present restrictions already. Maintenance is no part of a release, so it stays as it is.
+    """
+    present = {**_still_to_open(state), **_present(state)}
+    revision, notes = _keep_maintenance(revision, [each for each in present.values() if each["kind"] == "Ingress"])
+    gains = _gains_of(revision, present)
+    if isolated := [gain for gain in gains if gain.way.door is Door.PODS and not gain.way.target]:
+        revision = _keep_networks(revision, state, present)
+        notes += map(_note_closed, isolated)
+    for gain in gains:
+        if gain.way.door is Door.PORT and not gain.way.address:
+            text = f"it is back on its node's network, and so {gain}"
+            notes.append(Note(gain.way.workload, "network_mode", text, Weight.DATA))
+        # A route that lacks a guard which was added by hand keeps that guard, or takes it over.
+        elif gain.way.door is Door.PORT or (gain.way.door is Door.SITE and not gain.lost):
+            revision = _keep_localhost(_close(revision, gain), gain.way.workload, state, present)
+            notes.append(_note_closed(gain))
+    for gain in (gain for gain in _gains_of(revision, present) if gain.way.through.kind == POLICY):
+        revision = _close(revision, gain)
+    return revision, notes
+
+
+def _present(state: State) -> dict[ObjectName, Document]:
+    """After `down`, only the history says how the services were reached."""
+    running = {name for _, name in map(name_of, state.workloads)}
+    remembered = {
+        name: document
+        for name, document in state.last_manifests.items()
+        if not running or ((service_of(document) or name[1]) not in running and name[0] not in ("Ingress", POLICY))
+    }
+    return {**remembered, **state.owned}
+
+
+def _still_to_open(state: State) -> dict[ObjectName, Document]:
+    """An apply removes old routes and ports before it creates new ones. One that ends in between has closed nothing."""
+    manifests = state.last_manifests if state.history.unfinished else {}
+    return {name: document for name, document in manifests.items() if name[0] in ("Ingress", "Service")}
+
+
+def _keep_localhost(revision: Revision, service: str, state: State, present: Mapping[ObjectName, Document]) -> Revision:
+    """A port that has been bound to 127.0.0.1 since stays so, or a proxy on the node would lose the service."""
+    shared = {name_of(each): each for each in revision.shared}
+    for name, each in present.items():
+        is_local = LOCALHOST in each["metadata"].get("annotations", ()) and each["spec"].get("type") == "ClusterIP"
+        if is_local and service_of(each) == service:
+            shared.setdefault(name, keeping.last_applied(state, each) if name in state.owned else dict(each))
+    return structs.replace(revision, shared=list(shared.values()))
+
+
+def _gains_of(revision: Revision, present: Mapping[ObjectName, Document]) -> list[Gain]:
+    return find_gains(present.values(), [*revision.shared, *revision.documents])
+
+
+def _note_closed(gain: Gain) -> Note:
+    text = f"the earlier apply had it {gain}. That stays closed; to open it, apply a file that does"
+    return Note(gain.way.workload, _FIELDS[gain.way.door], text, Weight.DATA)
+
+
+def _keep_maintenance(revision: Revision, routes: Sequence[Document]) -> tuple[Revision, list[Note]]:
+    def present_route(ingress: Document) -> Document:
+        """The one at its place, or else another to its service or host, preferring one that is in maintenance."""
+        related = [
+            each
+            for each in routes
+            if backend_of(each) == backend_of(ingress) or place_of(each).host == place_of(ingress).host
+        ]
+        return max(related, key=lambda each: (name_of(each) == name_of(ingress), _is_closed(each)), default=ingress)
+
+    shared = [
+        with_maintenance_of(each, present_route(each)) if each["kind"] == "Ingress" else each
+        for each in revision.shared
+    ]
+    closed = sorted({backend_of(each) for each in shared if each["kind"] == "Ingress" and _is_closed(each)})
+    notes = [Note(service, "https", "its site stays in maintenance", Weight.DATA) for service in closed]
+    return structs.replace(revision, shared=shared), notes
+
+
+def _is_closed(ingress: Document) -> bool:
+    return in_maintenance(ingress["metadata"].get("annotations", {}))
+
+
+def _keep_networks(revision: Revision, state: State, present: Mapping[ObjectName, Document]) -> Revision:
+    """Give a revision the present policies, and its pods the labels by which those select them."""
+
+    def network_labels(workload: Document) -> dict[str, str]:
+        labels = workload["spec"]["template"]["metadata"]["labels"]
+        return {key: value for key, value in labels.items() if key.startswith(naming.NETWORK)}
+
+    by_service = {
+        name: network_labels(each) for (_, name), each in present.items() if "template" in each.get("spec", ())
+    }
+    # The earlier apply had no policies that kept its services apart, so one that comes back may reach all others.
+    of_all = {key: value for labels in by_service.values() for key, value in labels.items()}
+    workloads = []
+    for workload in revision.workloads:
+        document = copy.deepcopy(workload.document)
+        document["spec"]["template"]["metadata"]["labels"] |= by_service.get(name_of(document)[1], of_all)
+        workloads.append(replace(workload, document=document))
+    policies = {
+        name: keeping.last_applied(state, each) if name in state.owned else dict(each)
+        for name, each in present.items()
+        if name[0] == POLICY
+    }
+    shared = {name_of(each): each for each in revision.shared} | policies
+    return structs.replace(revision, shared=list(shared.values()), workloads=workloads)
+
+
+def _close(revision: Revision, gain: Gain) -> Revision:
+    """Take a way in out of the object that opens it. An object that then opens nothing is left out."""
+    way, shared = gain.way, []
+    for document in revision.shared:
+        if name_of(document) != way.through:
+            shared.append(document)
+        elif document["kind"] == "Service":
+            if ports := [port for port in document["spec"]["ports"] if address_of(port) != way.address]:
+                shared.append({**document, "spec": {**document["spec"], "ports": ports}})
+        elif document["kind"] == POLICY:
+            listed = (port for rule in document["spec"]["ingress"] for port in rule.get("ports", ()))
+            if ports := [port for port in listed if address_of(port) != way.target]:
+                shared.append({**document, "spec": {**document["spec"], "ingress": [{"ports": ports}]}})
+    workloads = []
+    for workload in revision.workloads:
+        document = copy.deepcopy(workload.document) if name_of(workload.document) == way.through else workload.document
+        for container in containers_of(document) if name_of(document) == way.through else ():
+            for port in (port for port in container.get("ports", ()) if address_of(port) == way.address):
+                port.pop("hostPort", None)
+        workloads.append(replace(workload, document=document))
+    return structs.replace(revision, shared=shared, workloads=workloads)

@@ -1,0 +1,123 @@
+"""What stands in the way of a project that takes another's data, or that is a copy of another. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection, Iterable, Iterator
+
+from kybern.admin.compose.cluster.objects import POLICY, format_name, name_of
+from kybern.admin.compose.cluster.parents import Inheritance, command_for
+from kybern.admin.compose.cluster.state import State, records_of
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.service import anonymous
+from kybern.admin.compose.mounted import COPY_PREFIX, Parent
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.observe.claim_sources import new_claims
+from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.plan.guards.claim_changes import Consent
+from kybern.api.types.network import SOURCE_RANGES
+from kybern.backups.per_node_volumes import FOLDER
+from kybern.claims.folders import folders_in
+from kybern.claims.users import users_in
+from kybern.formatting import printable, several
+
+
+def notes(converted: ConvertedProject, state: State, taken: Inheritance | None, consent: Consent) -> Iterator[Note]:
+    """The notes of any apply, since a copy stays one."""
+    if taken is None and (parent := state.record.parent) is not None and parent.phase:
+        text = f"`up {shlex.quote(parent.option)}` has not finished. Whoever has typed it can type it again"
+        yield Note("", "volumes", f"{text}; `down --volumes --all-data` gives it up", Weight.BLOCKS)
+    # Claims have a mark of their own, but both names would also write to the same shares and folders of nodes.
+    if state.record.renamed_to and not consent.no_data and any(_places(each.document for each in converted.workloads)):
+        text = f"the project was renamed to {printable(state.record.renamed_to)}, which writes to the same folders"
+        yield Note("", "volumes", f"{text}. Use the new name, or take that down and add --no-data", Weight.BLOCKS)
+    if (state.saved or state.record).original:
+        yield from _shared_places(converted, state, consent.share)
+    if taken is not None and taken.parent.phase == "filling":
+        yield from _left_behind(converted, state, taken, consent.leave_behind)
+    if taken is not None and taken.parent.phase and not taken.state.owned:
+        text = f"{taken.parent} is gone, so this continues with the files that have come from it"
+        yield Note("", "volumes", f"{text}, and may lack what was added by hand, such as passwords", Weight.DATA)
+    if taken is not None and taken.is_repeated and (old := sorted({*taken.due}.difference(consent.copy_again))):
+        text = (
+            f"{taken.parent} was renamed to this project before, and lacks whatever was written since. "
+            f"`kybern volume trash` and `kybern backup volume list -n {converted.namespace}` may have that. "
+            f"{' '.join(f'--copy-again {claim}' for claim in old)} takes the older data"
+        )
+        yield Note("", "volumes", text, Weight.BLOCKS)
+
+
+def _made_by_hand(converted: ConvertedProject, taken: Inheritance) -> Iterator[tuple[str, str]]:
+    """The restrictions and routes that the new project would lack, each with the reason."""
+    for name in taken.rules:
+        if name[0] == POLICY or not taken.parent.is_copy:
+            yield format_name(name), f"it was made by hand. Create one of that name in {converted.namespace} first"
+    for new in converted.shared:
+        if _limits_clients(taken.state.owned.get(name_of(new), {})) and not _limits_clients(new):
+            yield format_name(name_of(new)), "its source ranges were added by hand. The new one would be open to all"
+
+
+def _limits_clients(service: Document) -> bool:
+    annotation = service.get("metadata", {}).get("annotations", {}).get(SOURCE_RANGES)
+    return bool(annotation or service.get("spec", {}).get("loadBalancerSourceRanges"))
+
+
+def _places(workloads: Iterable[Document]) -> Iterator[tuple[str, str]]:
+    """Each service with each folder of a node and each share that it can write to."""
+    return ((folder.name, folder.place) for folder in folders_in(workloads) if folder.writes)
+
+
+def _shared_places(converted: ConvertedProject, state: State, allowed: Collection[str]) -> Iterator[Note]:
+    had = {place for _, place in _places(state.history.current.workloads)}
+    for service, place in _places(each.document for each in converted.workloads):
+        if place not in {*had, *allowed} and not place.startswith(f"{FOLDER}/{converted.namespace}/"):
+            text = (
+                f"the copy would write to {place}, which the original may use. Make it read-only or a plain volume "
+                f"in an override file. If it is the copy's alone, add --share {shlex.quote(place)}"
+            )
+            yield Note(service, "volumes", text, Weight.BLOCKS)
+
+
+def _left_behind(
+    converted: ConvertedProject, state: State, taken: Inheritance, allowed: Collection[str]
+) -> Iterator[Note]:
+    """The parent's data and restrictions that the new project would start without."""
+    parent, stuck = taken.parent, dict([*taken.stuck.items(), *_made_by_hand(converted, taken)])
+    kept = {place for _, place in _places(each.document for each in converted.workloads)}
+    for place in sorted({place for _, place in _places(taken.workloads)} - kept):
+        if parent.is_copy:
+            yield Note("", "volumes", f"the copy does not get the files in {place}", Weight.DATA)
+        else:
+            stuck[place] = "it is no claim, and the new name does not mount it"
+    for user in () if parent.is_copy else taken.strangers:
+        stuck[user.claim] = f"{user} uses it too"
+    for name, why in stuck.items():
+        text = f"{name} does not come from {parent}, because {why}"
+        if name in allowed:
+            yield Note("", "volumes", text, Weight.DATA)
+        else:
+            yield Note("", "volumes", f"{text}. --leave-behind {shlex.quote(name)} continues without it", Weight.BLOCKS)
+    used = {user.claim for user in users_in([each.document for each in converted.workloads], state.claims)}
+    empty = {claim for claim in used.difference(state.claims, taken.state.claims) if not claim.startswith(COPY_PREFIX)}
+    for claim in sorted({user.claim for user in users_in(taken.workloads, taken.due)} & {*taken.due} - used):
+        # Anonymous volumes are unknown until the images are inspected, so they are compared only with each other.
+        if new := sorted(c for c in empty if c.startswith(anonymous.PREFIX) == claim.startswith(anonymous.PREFIX)):
+            text = f"{several(new)} would start empty, and no service would get the data in {claim}"
+            way_out = f"If this is a rename, add --rename OLD=NEW; --leave-behind {claim} continues without it"
+            yield Note("", "volumes", f"{text}. {way_out}", Weight.BLOCKS)
+
+
+def lookalikes(records: Iterable[Document], converted: ConvertedProject) -> Iterator[Note]:
+    """For a new project, name one that has the same services and volumes, since it may be the old name."""
+    claims = {claim for claim in new_claims(converted, ()) if not claim.startswith(COPY_PREFIX)}
+    for project, namespace, record in sorted(records_of(records), key=lambda each: each[2].parent is None):
+        is_alike = record.last_images.keys() >= converted.services - converted.inactive - converted.left_out
+        has_data = claims & record.claims - {*record.deleted}
+        if is_alike and has_data and namespace != converted.namespace and not record.original:
+            old, own = shlex.quote(str(Parent(project, namespace))), command_for(converted.project, converted.namespace)
+            text = (
+                f"it starts without the data of {old}, which has the same services. If that is its old name: "
+                f"`{own} down --volumes --all-data; {own} up -d --rename-from {old}`. --copy-from makes a staging copy"
+            )
+            yield Note("", "volumes", text, Weight.DATA, inherited=True)
+            return

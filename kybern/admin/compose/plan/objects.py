@@ -1,0 +1,192 @@
+"""Orders the changes of a project's objects, for an apply and for a rollback."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from kybern.admin.compose.cluster.history import Entry
+from kybern.admin.compose.cluster.objects import (
+    CLAIM,
+    CRON_JOB,
+    POLICY,
+    WORKLOADS,
+    ObjectName,
+    format_name,
+    name_of,
+    replicas_of,
+    services_of,
+)
+from kybern.admin.compose.cluster.rollout import pending
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.conversion import COMPLETED, HEALTHY
+from kybern.admin.compose.execute.base import Operation, Tell
+from kybern.admin.compose.execute.objects import Apply, AwaitGone, Delete, Mark
+from kybern.admin.compose.execute.pods import AwaitHealthy, ReleaseStuckPods, Start
+from kybern.admin.compose.images import pinning
+from kybern.admin.compose.observe.dry_runs import Action, Step
+from kybern.admin.compose.observe.observation import Goal, Observed
+from kybern.admin.compose.ownership import COPY, ROLE, Document
+from kybern.admin.compose.plan import failed_requests, lifecycle
+from kybern.admin.compose.plan.guards import protections
+from kybern.admin.compose.plan.guards.demands import Demands
+from kybern.admin.reporting import Detail, Notice, Unchanged, warning
+from kybern.admin.writers import is_stopped, replicas_before
+from kybern.api.helpers.ingress_order import is_guarded, width
+
+_CAUSES = {
+    Action.CREATE: "it is missing",
+    Action.CHANGE: "it differs",
+    Action.REPLACE: "it cannot be changed in place",
+    Action.RUN_AGAIN: "it has failed, or the command asks for it",
+    Action.RECREATE: "the command asks for new pods",
+}
+_MAX_UNCHANGED_LINES = 5
+_OUTDATED = "the project no longer has it"
+# The kinds that only serve a workload, and that Compose has no line for.
+_SUPPORTING = ("Service", POLICY, "ConfigMap", "Secret")
+
+
+def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry) -> Iterator[Operation]:
+    """Make the objects those of the goal. `previous` is the apply that a rollback will then return to."""
+    removals = goal.removals
+    for text in failed_requests.foresee(goal.converted, goal.state, demands.changed_workloads):
+        yield Tell("", warning(text))
+    for gain in demands.gains:
+        yield Tell("", Notice(f"{gain.way.workload} is now {gain}"), f"{gain.way.workload} would be {gain}")
+    yield from lifecycle.forget_move_out(demands.stale_claims)
+    for name in removals.unlabelled:
+        yield Mark("old pods may still need it", name, "labels", {ROLE: COPY})
+    first = [name for name in removals.outdated if _goes_first(name, goal.state)]
+    yield from _remove(dict.fromkeys(first, _OUTDATED) | dict.fromkeys(demands.stop_first, "it releases a volume"))
+    for pod in demands.awaited:
+        yield AwaitGone("it still writes to a volume", pod)
+    yield from _remove(dict.fromkeys(demands.renewed, "--renew-anon-volumes"))
+    if seen.networks_to_join:
+        labels = dict.fromkeys(seen.networks_to_join, "true")
+        yield Mark("the file shares a network", ("Namespace", goal.converted.namespace), "labels", labels)
+    filled = {(CLAIM, copy.claim) for copy in seen.copies}
+    for document in sorted(goal.converted.shared, key=width):
+        if name_of(document) not in filled:
+            yield from _apply(document, goal, demands, "supporting" if document["kind"] in _SUPPORTING else "")
+    # Old policies go only after the new ones have come, because a pod that no policy selects is open.
+    yield from _remove({name: _OUTDATED for name in removals.outdated if name[0] == POLICY})
+    of_workloads = list(_workloads(goal, demands, previous))
+    yield from _summed_up(of_workloads) if goal.options.policy.is_brief else of_workloads
+    last = sorted(removals.outdated, key=lambda name: width(goal.state.owned[name]), reverse=True)
+    yield from _remove({name: _OUTDATED for name in last if name[0] != POLICY and name not in first})
+    if removals.orphans:
+        names = ", ".join(map(format_name, removals.orphans))
+        yield Tell("", f"No longer in the file, and still there: {names}. --remove-orphans removes them.")
+
+
+def last_wait(goal: Goal, demands: Demands, *, may_go_back: bool = False) -> AwaitHealthy:
+    """Wait for all services that the goal starts."""
+    names = [name_of(each) for each in goal.scope.covered(goal.converted) if goal.scope.starts(each)]
+    is_new = bool(demands.stopped) or any(demands.steps[n].changes or pending(goal.state.owned[n]) for n in names)
+    cause = "a failure would be undone" if may_go_back else "--wait"
+    return AwaitHealthy(cause, names, is_steady=is_new, keeps_lock=may_go_back)
+
+
+def remove_unused_copies(seen: Observed, needed: Collection[ObjectName]) -> Iterator[Operation]:
+    """Remove the copies of files that are not `needed` either."""
+    for name in sorted(set(seen.unused_copies).difference(needed)):
+        yield Delete("nothing needs these files any more", name, is_silent=True)
+
+
+def _goes_first(name: ObjectName, state: State) -> bool:
+    """A service's old pods must be gone before new ones use their volumes and ports."""
+    if name[0] == "Ingress":
+        # A restricted one goes last, or an open one for a shorter path would get its requests meanwhile.
+        return not is_guarded(state.owned[name]) and not protections.added_to(state.owned[name], state.project)
+    return name[0] in (CRON_JOB, *WORKLOADS, "Service")
+
+
+def _remove(causes: Mapping[ObjectName, str]) -> Iterator[Operation]:
+    for name, cause in causes.items():
+        yield Delete(cause, name, after_pods=name[0] in WORKLOADS)
+    for name in causes:
+        if name[0] in (*WORKLOADS, CLAIM):
+            yield AwaitGone("another may take its place", name)
+
+
+def _workloads(goal: Goal, demands: Demands, previous: Entry) -> Iterator[Operation]:
+    documents = [each.document for each in goal.converted.workloads]
+    awaitable = [each for each in documents if goal.scope.covers(each) or services_of(each) & goal.scope.awaited]
+    by_service = {service: name_of(document) for document in awaitable for service in services_of(document)}
+    previous_images = pinning.built_images(previous.workloads, goal.converted.namespace)
+    # The pairs of service and condition that hold, as far as this plan knows.
+    met = {
+        (service, condition)
+        for service, name in by_service.items()
+        for condition in (HEALTHY, COMPLETED)
+        if _stays(name, goal, demands) and not pending(goal.state.owned[name], to_complete=condition == COMPLETED)
+    }
+    just_met: set[tuple[str, str]] = set()
+    for workload in goal.converted.workloads:
+        name = name_of(workload.document)
+        if goal.scope.covers(workload.document):
+            # What gets new pods has its dependencies looked at afresh, unless that was the last wait.
+            known = met if _stays(name, goal, demands) and goal.scope.starts(workload.document) else just_met
+            if not workload.after.items() <= known:
+                yield from lifecycle.await_dependencies(name, workload.after, by_service)
+                just_met = set(workload.after.items())
+                met |= just_met
+        if not goal.scope.starts(workload.document):
+            continue
+        present = goal.state.owned.get(name)
+        document = pinning.keeping_images(workload.document, present, previous_images)
+        yield from _apply(document, goal, demands, f"workloads after {sorted(workload.after)}")
+        if present is not None and (name in demands.stopped or _was_stopped(present)):
+            is_told = demands.steps[name].changes or replicas_of(present) is not None
+            yield Start("it was stopped", name, is_silent=is_told)
+        for cron_job in workload.cron_jobs:
+            yield from _apply(cron_job, goal, demands)
+        if name[0] == "StatefulSet" and present is not None and pending(present):
+            yield ReleaseStuckPods("it would wait for them for ever", name)
+
+
+def _summed_up(operations: Sequence[Operation]) -> Iterator[Operation]:
+    """Many lines about unchanged workloads would hide the others, so they become details of one line."""
+    lines = {
+        n: each.text for n, each in enumerate(operations) if isinstance(each, Tell) and isinstance(each.text, Unchanged)
+    }
+    if len(lines) <= _MAX_UNCHANGED_LINES:
+        yield from operations
+        return
+    yield from (Tell("", Detail(lines[n])) if n in lines else each for n, each in enumerate(operations))
+    yield Tell("", Unchanged(f"{len(lines)} workloads unchanged"))
+
+
+def _stays(name: ObjectName, goal: Goal, demands: Demands) -> bool:
+    """Whether a workload exists, and the plan leaves its pods alone."""
+    is_stopped_too = name in demands.stopped or name in demands.stop_first
+    present = goal.state.owned.get(name)
+    return present is not None and not (demands.steps[name].changes or is_stopped_too or _was_stopped(present))
+
+
+def _was_stopped(workload: Document) -> bool:
+    """A workload to which the file gives no replicas has not been stopped."""
+    if replicas_of(workload) is not None:
+        return replicas_before(workload) is not None
+    return is_stopped(workload)
+
+
+def _apply(document: Document, goal: Goal, demands: Demands, peers: str = "") -> Iterator[Operation]:
+    name = name_of(document)
+    step, kind = demands.steps[name], name[0]
+    if not step.changes and (name in demands.stopped or name in demands.stop_first):
+        step = Step(Action.CHANGE)
+    is_brief = goal.options.policy.is_brief
+    if not step.changes:
+        line = f"{format_name(name)} {step.action}"
+        if step.action is Action.BORROW or kind != "Namespace":
+            is_detail = is_brief and step.action is Action.KEEP and kind not in WORKLOADS
+            yield Tell("", Detail(line) if is_detail else Unchanged(line))
+        return
+    cause = _CAUSES[step.action]
+    if step.action in (Action.REPLACE, Action.RUN_AGAIN):
+        yield from lifecycle.make_room(cause, name)
+    # An import has created the claim, so the API does not count its fields as applied ones.
+    force = goal.options.force or kind == CLAIM or step.starts or name in demands.stopped
+    is_detail = is_brief and kind in _SUPPORTING and bool(demands.changed_workloads or goal.scope.idle)
+    yield Apply(cause, document, step, force, is_detail, demands.inherited.get(name), peers)

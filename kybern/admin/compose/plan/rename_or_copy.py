@@ -1,0 +1,112 @@
+"""Plans what `--rename-from` and `--copy-from` add to `up`. docs/design/compose-plans.md has the order."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from msgspec import structs
+
+from kybern.admin.compose.cluster.objects import CLAIM, CRON_JOB, WORKLOADS, name_of
+from kybern.admin.compose.cluster.parents import Inheritance, claim_like, command_for
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.execute.base import Operation
+from kybern.admin.compose.execute.data import NoteFiles
+from kybern.admin.compose.execute.objects import Delete, Mark
+from kybern.admin.compose.execute.parent_data import BackUpParent, CopyObject, Inherit, InParent, RevokeGrant
+from kybern.admin.compose.execute.pods import EndOneOffs
+from kybern.admin.compose.execute.records import StoreRecord
+from kybern.admin.compose.mounted import Parent, Record
+from kybern.admin.compose.observe import folder_changes
+from kybern.admin.compose.observe.observation import Goal
+from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.plan.guards.demands import Demands
+from kybern.admin.compose.plan.lifecycle import plan_stop
+from kybern.admin.compose.plan.sequence import Operations
+from kybern.api.helpers.imports import MOVED_OUT, RENAMED_TO
+
+_RENAMED = "the project has a new name"
+
+
+def take_data(operations: Operations, goal: Goal, demands: Demands, record: Record) -> Record:
+    """Fill the claims. Returns the record to store next, after which a rename never fills them again."""
+    if (taken := goal.inheritance) is None:
+        return record
+    if taken.parent.phase == "filling":
+        operations.add(*_fill(goal, taken))
+        demands.stopped = [name for name in goal.state.owned if name[0] in (CRON_JOB, *WORKLOADS)]
+    protections = demands.inherited.values()
+    secrets = {value for each in protections for value in each.annotations.values()}
+    secrets |= {entry.get("secretName", "") for each in protections for entry in each.tls}
+    for (kind, name), document in taken.by_hand.items():
+        if (kind, name) in goal.converted.external or (kind == "Secret" and name in secrets):
+            operations.add(CopyObject("the project uses it", document))
+    if not taken.parent.phase:
+        return record
+    return structs.replace(record, parent=structs.replace(taken.parent, phase="filled"))
+
+
+def finish(operations: Operations, goal: Goal, record: Record) -> Record:
+    """Remove the old Ingresses, whose protections the new ones have by now. Returns the final record."""
+    if (taken := goal.inheritance) is None or not (parent := taken.parent).phase:
+        return record
+    if not parent.is_copy and taken.state.owned:
+        operations.add(*_in(parent, _remove(taken.state, "Ingress")))
+        down = f"{command_for(parent.project, parent.namespace)} down --volumes --all-data"
+        operations.tell(
+            f"Role bindings, quotas and earlier backups stay with the namespace {parent.namespace}.",
+            f"So do the old volumes, until you type `{down}`.",
+        )
+    return structs.replace(record, parent=structs.replace(parent, phase=""))
+
+
+def _fill(goal: Goal, taken: Inheritance) -> Iterator[Operation]:
+    parent, own = taken.parent, goal.state
+    new_name = str(Parent(own.project, own.namespace))
+    copies = taken.due and not taken.has_files
+    if copies:
+        yield BackUpParent("for the copy" if parent.is_copy else "so that the stop is short", parent)
+    yield StoreRecord("no service may start without its data", own.record)
+    if taken.labels:
+        yield Mark(f"{parent} has that Pod Security", ("Namespace", own.namespace), "labels", taken.labels)
+    if taken.annotations:
+        yield Mark(f"{parent} has those hosts", ("Namespace", own.namespace), "annotations", taken.annotations)
+    if own.workloads:
+        yield from _stop(own)
+    if not parent.is_copy:
+        yield from _in(parent, _stop(taken.state))
+        marks = {MOVED_OUT: parent.project, RENAMED_TO: new_name}
+        yield from _in(parent, (Mark(_RENAMED, (CLAIM, claim), "annotations", marks) for claim in taken.due))
+        if copies:
+            yield BackUpParent("nothing writes any more", parent, is_final=True)
+    if copies:
+        claims = {name: _claim(goal, taken, name) for name in taken.due}
+        yield Inherit("present files go to the trash" if own.workloads else "", parent, claims, goal.converted)
+    elif taken.due:
+        yield RevokeGrant("an earlier try has brought the files")
+    for claim, folder in goal.converted.folders.items():
+        if claim in taken.due and (sent := folder_changes.recorded(taken.state, claim)) is not None:
+            yield NoteFiles("to tell later changes", folder_changes.Update(claim, folder.path, sent))
+    if not parent.is_copy:
+        yield from _in(parent, [StoreRecord(_RENAMED, structs.replace(taken.state.record, renamed_to=new_name))])
+        yield from _in(parent, _remove(taken.state, CRON_JOB, *WORKLOADS, "Service"))
+
+
+def _stop(state: State) -> Iterator[Operation]:
+    yield EndOneOffs("they may write", "one-off pods")
+    yield from plan_stop(state, list(map(name_of, state.workloads)), None).operations
+
+
+def _remove(state: State, *kinds: str) -> Iterator[Operation]:
+    return (Delete(_RENAMED, name, is_silent=True) for name in state.owned if name[0] in kinds)
+
+
+def _in(parent: Parent, operations: Iterable[Operation]) -> Iterator[Operation]:
+    return (InParent(operation.cause, parent, operation) for operation in operations)
+
+
+def _claim(goal: Goal, taken: Inheritance, name: str) -> Document:
+    """A claim like the parent's, except for what the file says."""
+    like = claim_like(taken.state, name, goal.converted.project)
+    own = next((each for each in goal.converted.shared if name_of(each) == (CLAIM, name)), like)
+    parts = {part: like["metadata"][part] | own["metadata"].get(part, {}) for part in ("labels", "annotations")}
+    return {**like, "metadata": {"name": name, **parts}, "spec": like["spec"] | own["spec"]}

@@ -1,0 +1,190 @@
+"""Plans the return to an earlier apply, with its data or without."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from kybern.admin.compose.cluster.history import Backups, Entry, History
+from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of, services_of
+from kybern.admin.compose.cluster.revisions import Revision
+from kybern.admin.compose.cluster.slots import CURRENT, PREVIOUS
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.draft.options import ApplyOptions
+from kybern.admin.compose.execute.base import Plan, Tell
+from kybern.admin.compose.execute.data import Restore
+from kybern.admin.compose.execute.data_backups import STOPPED_HINT
+from kybern.admin.compose.execute.pods import EndOneOffs, RequireStopped, Stop
+from kybern.admin.compose.execute.records import NoteBackups, Return, SetPhase, Succeed
+from kybern.admin.compose.notes import Weight
+from kybern.admin.compose.observe.observation import Goal, Observed
+from kybern.admin.compose.plan import lifecycle, rollback_point
+from kybern.admin.compose.plan.data_at_risk import other_images, releases_of, versions_of
+from kybern.admin.compose.plan.guards.demands import check_goal
+from kybern.admin.compose.plan.objects import change_objects, last_wait, remove_unused_copies
+from kybern.admin.compose.plan.sequence import Operations
+from kybern.admin.compose.plan.untouched import Proof
+from kybern.admin.compose.plan.up import copy_data, image_changes, record_of
+from kybern.admin.reporting import warning
+from kybern.admin.writers import is_stopped
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.api.helpers.deploys import Journal
+from kybern.claims.users import has_ended, users_in
+from kybern.errors import UserError
+from kybern.formatting import several
+
+
+@dataclass(frozen=True)
+class Target:
+    """The apply to return to. `slot` is empty for one that only its number names."""
+
+    entry: Entry
+    revision: Revision
+    slot: str
+
+
+def choose_target(state: State, journal: Journal, options: ApplyOptions) -> Target:
+    """Raises UserError if there is no such apply, or it lacks the backups that are asked for."""
+    history = state.history
+    if options.to:
+        return _numbered(history, journal, options.to)
+    slot = history.data_source if options.restore else PREVIOUS
+    # A rollback that was cut off after its last change must not be undone by its repetition.
+    cut_off = journal.unfinished
+    if not options.restore and cut_off and "--rollback" in cut_off.command.arguments:
+        slot = CURRENT if cut_off.revision == history.current.number else slot
+    entry = history.entries[slot]
+    if entry.revision is None:
+        raise UserError(f"nothing was changed: the namespace {state.namespace} has no earlier apply of {state.project}")
+    if options.restore and not entry.backups.claims:
+        raise UserError(
+            "nothing was changed, because no backup was made when the project last got another image",
+            f"--rollback alone leaves the data as it is. See `kybern backup volume list -n {state.namespace}`",
+        )
+    return Target(entry, entry.revision, slot)
+
+
+def _numbered(history: History, journal: Journal, number: int) -> Target:
+    kept = {each.number: entry for each in journal.deploys if (entry := history.numbered(each.revision))}
+    entry = kept.get(number)
+    if entry is None or entry.revision is None:
+        hint = f"it can name {', '.join(map(str, kept))}; see `kybern compose history`" if kept else ""
+        raise UserError(f"nothing was changed: --to {number} is not a successful deploy that is still kept", hint)
+    slot = next((slot for slot, each in history.entries.items() if each == entry), "")
+    return Target(entry, entry.revision, slot)
+
+
+def is_restored(state: State, target: Target) -> bool:
+    """Whether the data is back already. The earlier images may have written since, and that must not be given up."""
+    newer = other_images(state.workloads, target.revision)
+    suspects = [workload for workload in state.workloads if newer & services_of(workload)]
+    is_quiet = all(is_stopped(workload) or has_ended(workload) for workload in suspects)
+    return target.entry.backups.phase == "restored" and is_quiet
+
+
+def plan_rollback(
+    goal: Goal, seen: Observed, target: Target, backups: Mapping[str, Backup], number: int, proof: Proof | None = None
+) -> Plan:
+    """The plan of the deploy with this number. `backups` are those to restore. Raises BlockedError."""
+    state, options = goal.state, goal.options
+    demands = check_goal(goal, seen)
+    operations = Operations(state, has_recovered=seen.has_recovered)
+    noted = target.entry.backups
+    names = several(sorted(noted.claims))
+    if proof is not None:
+        operations.add(*proof.operations(state))
+        demands.stopped = {name_of(each.workload) for each in operations.all if isinstance(each, Stop)}
+    elif backups:
+        demands.stopped = _restore(operations, state, target, backups)
+        _tell_of_left_stopped(operations, goal, demands.stopped)
+    elif options.restore:
+        operations.tell(f"The data in {names} has been restored already, and stays as it is.")
+    else:
+        _back_up(operations, goal, target)
+        if noted.claims and noted.phase != "restored":
+            operations.tell(f"The data in {names} stays as it is. --rollback --with-data restores it too.")
+    record = copy_data(operations, goal, seen, record_of(goal, goal.converted, _pins_of(target.revision)))
+
+    entry = target.entry.in_phase("restored" if options.restore or noted.phase == "restored" else "returned")
+    keeps_images = releases_of(entry.workloads) == releases_of(state.history.current.workloads)
+    way = state.history.current.way_back if keeps_images or entry.way_back == state.history.current.way_back else ""
+    entry = replace(entry, number=entry.number or number, way_back=way)
+    returning = Return(
+        "for a further --rollback", entry, keeps_backups=_is_update(goal, target, operations.history.current)
+    )
+    stays = state.history.current.has(target.revision)
+    final = operations.history if stays else returning.after(operations.history)
+    operations.add(*change_objects(goal, seen, demands, final.previous))
+    operations.store("the services have them now", record)
+    if options.wait:
+        # It keeps the lock, because it has yet to record where the project is.
+        operations.add(replace(last_wait(goal, demands), keeps_lock=True))
+    # The history changes last. Otherwise, repeating an interrupted rollback would bring back the undone apply.
+    if not stays:
+        operations.add(returning)
+    operations.note(Succeed("for a further --rollback"))
+    operations.add(*remove_unused_copies(seen, operations.history.needs))
+    notes = [note for note in demands.notes if note.weight is Weight.DATA or note in goal.converted.notes]
+    images = image_changes(state, target.revision)
+    return Plan(operations.all, notes, final.current.number, images, is_verified=options.wait)
+
+
+def _restore(operations: Operations, state: State, target: Target, backups: Mapping[str, Backup]) -> set[ObjectName]:
+    """Stop whatever writes to the claims or has a newer image, and restore. Returns what it stops."""
+    newer = other_images(state.workloads, target.revision)
+    users = {(user.kind, user.name) for user in users_in(state.workloads, backups) if user.claim in backups}
+    names = [name_of(each) for each in state.workloads if name_of(each) in users or newer & services_of(each)]
+    stops = list(lifecycle.stop_in_order("for the restore", state, names, None))
+    operations.add(
+        # A command may have a newer image, and would go on migrating the restored data, if only over the network.
+        EndOneOffs("for the restore", "commands"),
+        *stops,
+        RequireStopped("", "no volume was restored, because a pod may still write to it", STOPPED_HINT),
+        Restore("--with-data", backups),
+        SetPhase("so that it is not restored twice", target.slot, "restored"),
+    )
+    return {name_of(each.workload) for each in stops if isinstance(each, Stop)}
+
+
+def _tell_of_left_stopped(operations: Operations, goal: Goal, stopped: set[ObjectName]) -> None:
+    """A service that the earlier apply lacks, such as one of a profile, might migrate the restored data again."""
+    returning = {name_of(each.document) for each in goal.converted.workloads}
+    for _, name in sorted(stopped - returning - set(goal.removals.outdated)):
+        text = f"{name} stays stopped, because the earlier apply lacks it. `kybern compose start {name}` starts it"
+        operations.add(Tell("", warning(text)))
+
+
+def _is_update(goal: Goal, target: Target, current: Entry) -> bool:
+    """Whether a rollback brings images to data that fits the present ones, and so needs a way back of its own."""
+    if goal.options.restore or not goal.options.backup or target.entry.backups.claims or not current.has_succeeded:
+        return False
+    has_other_images = releases_of(current.workloads) != releases_of(target.entry.workloads)
+    return has_other_images and bool(current.backups.phase or goal.options.to)
+
+
+def _back_up(operations: Operations, goal: Goal, target: Target) -> None:
+    """An older image can damage data too. But a rollback is a repair, so a backup that fails does not stop it."""
+    before = goal.state.record.last_images | versions_of(goal.state.workloads)
+    services = [name for name, image in versions_of(target.revision.documents).items() if before.get(name) != image]
+    if goal.state.workloads:
+        services = sorted({*services, *other_images(goal.state.workloads, target.revision) & goal.converted.services})
+    if goal.options.backup:
+        operations.add(*rollback_point.back_up(goal.converted, services, goal.state, is_required=False, is_urgent=True))
+    if _is_update(goal, target, operations.history.current):
+        noted = goal.state.history.current.backups
+        if noted.phase == "used" or rollback_point.has_left_current(goal.state):
+            kept = noted
+        elif noted.phase == "returned" and not goal.options.to:
+            kept = noted
+            operations.tell(f"--rollback --with-data restores {several(sorted(kept.claims))} to before the update.")
+        else:
+            # If this rollback is given up, the project is as after a return, and the next update replaces the backups.
+            kept = Backups({}, "returned")
+        operations.add(NoteBackups("for --rollback --with-data", CURRENT, kept))
+
+
+def _pins_of(revision: Revision) -> dict[str, str]:
+    """What the record says about tags after a rollback to a revision, so that the next apply does not undo it."""
+    images = images_of(revision.documents).values()
+    pins = {image.partition("@")[0]: image for image in images if "@" in image and not image.startswith("localhost/")}
+    return {tag: pin for tag, pin in revision.record.images.items() if tag not in images} | pins

@@ -1,0 +1,100 @@
+"""Plans the proof that a failed update has changed no file. docs/design/compose-plans.md says why it holds."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.history import History
+from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of, references, replicas_of, services_of
+from kybern.admin.compose.cluster.revisions import Revision
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.storage.copies import without_attributes
+from kybern.admin.compose.execute.base import Operation
+from kybern.admin.compose.execute.fingerprints import RequireUnchanged, TakeFingerprints
+from kybern.admin.compose.execute.pods import RequireStopped
+from kybern.admin.compose.observe.observation import Goal
+from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.plan import lifecycle
+from kybern.admin.compose.plan.data_at_risk import code_of, other_images, versions_of, within_reach, written_claims
+from kybern.api.types import Pod
+
+
+@dataclass(frozen=True)
+class Proof:
+    """No data has changed if the claims still have these fingerprints once these workloads have stopped."""
+
+    fingerprints: Mapping[str, str]
+    to_stop: Sequence[ObjectName]
+
+    def operations(self, state: State) -> Iterator[Operation]:
+        """What a rollback does before it starts an old image."""
+        yield from lifecycle.stop_in_order("it could still write", state, self.to_stop, None)
+        yield RequireStopped("", "a pod of the new image may still write")
+        yield RequireUnchanged("the old image must not get migrated data", self.fingerprints)
+
+
+def before_update(goal: Goal, updated: set[str], history: History) -> Iterator[Operation]:
+    """Take fingerprints, unless an earlier attempt or a `run` may have changed the files already."""
+    current = history.current
+    if current.revision is None or not current.has_succeeded or current.backups.phase == "used":
+        return
+    if claims := _provable_claims(goal, updated, goal.state):
+        yield TakeFingerprints("a failure is undone only if they stay so", claims)
+
+
+def proof_for(goal: Goal, state: State, pods: Sequence[Pod], before: Mapping[str, str]) -> Proof | None:
+    """None if no proof is possible. `state` and `pods` are from after the failure, and `before` has fingerprints."""
+    previous, live = state.history.previous.revision, [pod for pod in pods if not pod.finished]
+    if previous is None or any(naming.ONE_OFF in pod.metadata.labels for pod in live):
+        return None
+    newer = other_images(state.workloads, previous)
+    claims = _provable_claims(goal, newer, state)
+    # A tag that was pushed again does not go back, and its old pods cannot be told from the new ones.
+    same_names = images_of(state.workloads).items() & images_of(previous.documents).items()
+    same_versions = versions_of(state.workloads).items() & versions_of(previous.documents).items()
+    pushed_again = {service for service, _ in same_names} - {service for service, _ in same_versions}
+    if not claims or not before.keys() >= set(claims) or pushed_again:
+        return None
+    fingerprints = {claim: before[claim] for claim in claims}
+    suspects = [
+        each for each in state.workloads if within_reach(goal.converted, newer & services_of(each), state).names
+    ]
+    if all(_has_images(pod, each) for each in suspects for pod in _pods_of(each, live)):
+        return Proof(fingerprints, list(map(name_of, suspects)))
+    # Old pods must go on serving, so nothing can be stopped. Going back must then start no pod.
+    if len(suspects) == 1 and _has_all_old_pods(suspects[0], previous, live):
+        return Proof(fingerprints, [])
+    return None
+
+
+def _provable_claims(goal: Goal, services: set[str], state: State) -> list[str]:
+    """The claims within these services' reach, or none if their files would not tell of every change."""
+    reach = within_reach(goal.converted, services, state)
+    # A service that keeps running, such as a database, may have a change only in its memory so far.
+    others = (each for each in state.workloads if services.isdisjoint(services_of(each)))
+    is_shared = any(written_claims(each, services_of(each), state).intersection(reach.claims) for each in others)
+    return [] if reach.unprotected or is_shared else reach.claims
+
+
+def _has_all_old_pods(workload: Document, previous: Revision, pods: Sequence[Pod]) -> bool:
+    old = next((each for each in previous.documents if name_of(each) == name_of(workload)), None)
+    if old is None or not (replicas := replicas_of(old)):
+        return False
+    return sum(pod.ready and _has_images(pod, old) for pod in _pods_of(old, pods)) >= replicas
+
+
+def _pods_of(workload: Document, pods: Sequence[Pod]) -> list[Pod]:
+    return [pod for pod in pods if pod.metadata.labels.get(naming.SERVICE) == name_of(workload)[1] and not pod.deleting]
+
+
+def _has_images(pod: Pod, workload: Document) -> bool:
+    """Whether a pod has a workload's images and its code."""
+    code = {name for names in code_of([workload]).values() for name in names}
+    mounted = {without_attributes(name) for _, name in references(msgspec.to_builtins(list(pod.spec.volumes)))}
+    return (
+        code <= mounted and {(each.name, each.image) for each in pod.spec.containers} <= images_of([workload]).items()
+    )

@@ -1,0 +1,190 @@
+"""Plans `up`, and what `run` and `cp` prepare. docs/design/compose-plans.md has the order."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from msgspec import structs
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.objects import POLICY, name_of
+from kybern.admin.compose.cluster.revisions import Revision, Stamp
+from kybern.admin.compose.cluster.slots import PREVIOUS, WAY_BACK
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.https.ingresses import with_maintenance_of
+from kybern.admin.compose.draft import older_versions, partial_apply
+from kybern.admin.compose.draft.draft import Draft
+from kybern.admin.compose.draft.options import ApplyOptions
+from kybern.admin.compose.execute.base import Plan
+from kybern.admin.compose.execute.data import Fill, NoteFiles, SendFiles
+from kybern.admin.compose.execute.records import Begin, ForgetSavedRecord, NameImages, SetPhase, Succeed
+from kybern.admin.compose.load.definitions import fields_of
+from kybern.admin.compose.load.project import Project
+from kybern.admin.compose.mounted import Record
+from kybern.admin.compose.observe import claim_sources
+from kybern.admin.compose.observe.observation import Goal, Observed
+from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.plan import rename_or_copy, rollback_point, untouched
+from kybern.admin.compose.plan.data_at_risk import newcomers, updated_services, versions_of
+from kybern.admin.compose.plan.guards.demands import Demands, check_goal
+from kybern.admin.compose.plan.objects import change_objects, last_wait, remove_unused_copies
+from kybern.admin.compose.plan.sequence import Operations
+
+
+def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Sequence[str] = ()) -> Plan:
+    """The plan of the deploy with this number. The `uploaded` images wait for their names. Raises BlockedError."""
+    converted, state, scope = goal.converted, goal.state, goal.scope
+    demands = check_goal(goal, seen)
+    left = partial_apply.limit_to(converted, state, (scope.chosen or converted.services) - scope.idle)
+    pins = draft.pins.to_record(draft.converted, converted)
+    revision = Revision.of(replace(left, record=structs.replace(left.record, images=pins)))
+    repeats = state.history.current.has(revision)
+    operations = Operations(state, has_recovered=seen.has_recovered and not repeats)
+    stamps = draft.stamps(left)
+    amends = operations.history.current.has_succeeded and not _changes_services(goal, demands, stamps)
+
+    new = newcomers(draft, converted)
+    updated = updated_services(draft, converted) | (new.keys() - scope.idle)
+    tools = {service: image for service, image in new.items() if service not in updated}
+    _protect_data(operations, draft, goal, updated, tools, is_edit=not amends and not repeats)
+    if uploaded:
+        operations.add(NameImages("a dry run does not build", uploaded))
+    record = record_of(goal, left, pins)
+    rules = max(record.rules, older_versions.rules_needed(left, record, converts_anew=draft.converts_anew(left)))
+    record = structs.replace(record, rules=rules, run_images=record.run_images | tools)
+    record = rename_or_copy.take_data(operations, goal, demands, record)
+    record = copy_data(operations, goal, seen, record)
+    watched = going_back_by_themselves(draft.project, goal.options)
+    if (goal.options.atomic or watched) and not scope.idle:
+        operations.add(*untouched.before_update(goal, updated, operations.history))
+
+    # Between `down` and `up`, the way back must stay that to the whole project. Nor does a `run` finish an apply.
+    is_recorded = not (scope.idle and (state.history.current.is_down or operations.history.unfinished))
+    if is_recorded:
+        operations.note(Begin("for --rollback", revision, stamps, number, amends, bool(updated)))
+        if not operations.history.current.packed:
+            operations.tell("The project's configs and secrets are too large to be kept for a later --rollback.")
+    operations.add(*change_objects(goal, seen, demands, operations.history.previous))
+    record = rename_or_copy.finish(operations, goal, record)
+    operations.store("the services have them now", record)
+    # The command that has changed them may have been cut off before it could go back.
+    at_stake = watched if state.history.unfinished and not scope.idle else watched & demands.changed_workloads
+    may_go_back = goal.options.atomic or bool(at_stake)
+    if waits := goal.options.wait or may_go_back:
+        operations.add(last_wait(goal, demands, may_go_back=may_go_back))
+    if is_recorded:
+        operations.note(Succeed("for --rollback"))
+        operations.add(*remove_unused_copies(seen, {*revision.needs, *operations.history.needs}))
+    applied = operations.history.current.number if is_recorded else 0
+    return Plan(operations.all, demands.notes, applied, image_changes(state, revision), is_verified=waits)
+
+
+def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp]) -> bool:
+    """Whether the apply changes anything that a rollback would undo. For a `run`, only workloads count."""
+    if goal.scope.idle:
+        return bool(demands.changed_workloads)
+    changed = {name for name, step in demands.steps.items() if step.changes}
+    changed -= {name_of(each) for each in goal.converted.shared if _only_switches_maintenance(each, goal.state)}
+    current = goal.state.history.current
+    is_edited = any(name not in stamps or stamps[name].source != old.source for name, old in current.stamps.items())
+    # Legacy (0.4.0): newer rules change these objects of an unchanged file, which must not cost its way back.
+    if not current.number and not is_edited:
+        changed -= {name_of(each) for each in goal.converted.shared if _only_connects(each)}
+    return bool(goal.removals.outdated or changed)
+
+
+def _only_switches_maintenance(document: Document, state: State) -> bool:
+    """Maintenance is no release. If it were, a rollback would end it and leave the release that has caused it."""
+    last = state.last_manifests.get(name_of(document)) if document["kind"] == "Ingress" else None
+    return last is not None and document != last and with_maintenance_of(document, last) == last
+
+
+def _only_connects(document: Document) -> bool:
+    """Whether an object lets services find or reach each other, and publishes nothing."""
+    if document["kind"] == "Service":
+        return bool(document["spec"].get("type", "ClusterIP") == "ClusterIP")
+    return bool(document["kind"] == POLICY)
+
+
+def _protect_data(
+    operations: Operations, draft: Draft, goal: Goal, updated: set[str], tools: Mapping[str, str], *, is_edit: bool
+) -> None:
+    """`tools` has the images of the services that only `run` runs. They get a backup, and are no update."""
+    for slot in (PREVIOUS, WAY_BACK):
+        if operations.history.entries[slot].backups.phase == "restored":
+            operations.add(SetPhase("a newer image runs again", slot, ""))
+    if updated:
+        rollback_point.before_update(operations, draft, goal, updated)
+    elif is_edit:
+        rollback_point.before_edit(operations, goal.state)
+    untried = [service for service, image in tools.items() if goal.state.record.run_images.get(service) != image]
+    if goal.options.backup:
+        operations.add(*rollback_point.back_up(goal.converted, untried, goal.state, is_required=False))
+
+
+def record_of(goal: Goal, applied: ConvertedProject, pins: dict[str, str]) -> Record:
+    """The project's record with the images of an apply. `applied` lacks what the goal only prepares."""
+    record = goal.mounted.record.updated(Record(copied=goal.mounted.copied))
+    started = versions_of(workload.document for workload in applied.workloads)
+    prepared = versions_of(workload.document for workload in goal.converted.workloads)
+    # A service that `down` has removed gets its next image with `run` too, and only the first backup is from before it.
+    last = {service: prepared.get(service, image) for service, image in record.last_images.items()} | started
+    absent = applied.services - started.keys()
+    return structs.replace(
+        record,
+        images=pins,
+        renamed_to="",
+        last_images={service: image for service, image in last.items() if service in applied.services},
+        last_mounts={service: mounts for service, mounts in record.last_mounts.items() if service in absent},
+        run_images={service: image for service, image in record.run_images.items() if service in absent},
+    )
+
+
+def copy_data(operations: Operations, goal: Goal, seen: Observed, final: Record) -> Record:
+    """Record the mounts, and then fill the new claims. The record must not miss a copy that is interrupted.
+
+    Returns the record to store once the workloads are applied. Until then it keeps what the services last had, or
+    the next try would see no update and no changed mount in a service that is down.
+    """
+    before = goal.mounted.record
+    record = structs.replace(final, last_images=before.last_images, last_mounts=before.last_mounts)
+    record = claim_sources.record_after(record, goal.converted, seen.copies, done=False)
+    operations.store("later applies need them", record)
+    if goal.state.saved is not None:
+        operations.add(ForgetSavedRecord("the namespace has it again"))
+    for update in seen.updates:
+        if update.changes:
+            operations.add(SendFiles("changed on this computer", update))
+        else:
+            operations.add(NoteFiles("to tell later changes", update))
+    for copy in seen.copies:
+        operations.add(Fill("the volume is new", copy, goal.converted))
+    operations.store("the new volumes are complete", claim_sources.record_after(record, goal.converted, seen.copies))
+    return claim_sources.record_after(final, goal.converted, seen.copies)
+
+
+def image_changes(state: State, revision: Revision) -> list[str]:
+    """For the history, a line for each service that gets another image."""
+    before = state.record.last_images | versions_of(state.workloads)
+    lines = []
+    for service, image in versions_of(revision.documents).items():
+        if service not in before:
+            lines.append(f"{service}: {_short(image)}")
+        elif before[service] != image:
+            lines.append(f"{service}: {_short(before[service])} -> {_short(image)}")
+    return lines
+
+
+def _short(image: str) -> str:
+    name, _, digest = image.partition("@sha256:")
+    return f"{name}@{digest[:12]}" if digest else name
+
+
+def going_back_by_themselves(project: Project, options: ApplyOptions) -> set[str]:
+    """The DNS labels of the services with `failure_action: rollback`."""
+    if not options.policy.honours_failure_action:
+        return set()
+    settings = {name: fields_of(project, name).section("deploy").section("update_config") for name in project.services}
+    return {naming.label(name) for name, update in settings.items() if update.text("failure_action") == "rollback"}

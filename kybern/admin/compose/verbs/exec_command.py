@@ -1,0 +1,241 @@
+"""`kybern compose exec`. Kubernetes' exec takes no user, folder or variables, so programs of the image set them."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
+from kybern.admin.compose.mounted import Kind, locations_of
+from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.verbs.containers import Container, containers_in, replicas
+from kybern.api.errors import StatusError
+from kybern.client import remote_command
+from kybern.client.interface import PatchType
+from kybern.client.objects import path
+from kybern.client.remote_command import Streams
+from kybern.errors import UserError
+from kybern.formatting import several
+
+if TYPE_CHECKING:
+    from kybern.admin.compose.verbs.run_command import Output
+
+_WHO = "echo $(id -u):$(id -g); cat /etc/passwd; echo; echo :; cat /etc/group; :"
+_MAX_CAPTURED_BYTES = 4 << 20
+# How runc or crun says that it cannot start a program.
+_BAD_PROGRAM = re.compile(r'OCI runtime exec failed: (.*(?:exec: "|executable file `|the path `).*)')
+
+
+@dataclass(frozen=True)
+class Exec:
+    """Docker's options of an exec."""
+
+    service: str
+    command: Sequence[str]
+    user: str = ""
+    workdir: str = ""
+    environment: Mapping[str, str] = field(default_factory=dict)
+    index: int = 0
+    detach: bool = False
+
+
+@dataclass(frozen=True)
+class Account:
+    """A user of a container. `name` is empty if its /etc/passwd has no entry for it."""
+
+    uid: int
+    gid: int
+    name: str = ""
+    home: str = "/"
+
+
+def wrapped(asked: Exec) -> list[str]:
+    """The command, behind the programs that set its variables and folder, and put it into the background. Pure."""
+    words = list(asked.command)
+    if asked.environment:
+        words = ["env", *(f"{name}={value}" for name, value in asked.environment.items()), *words]
+    if asked.workdir or asked.detach:
+        start = '{ "$@" </dev/null >/dev/null 2>&1 & }' if asked.detach else 'exec "$@"'
+        words = ["sh", "-c", f'cd -- "$0" && {start}', asked.workdir or ".", *words]
+    return words
+
+
+def account_of(user: str, passwd: str, groups: str) -> Account:
+    """What `NAME[:GROUP]` stands for, given a container's /etc/passwd and /etc/group. Pure.
+
+    Raises:
+        UserError: when they lack a name.
+    """
+    name, _, group = user.partition(":")
+    rows = [row for row in (line.split(":") for line in passwd.splitlines()) if len(row) >= 6]
+    rows = [row for row in rows if row[2].isdecimal() and row[3].isdecimal()]
+    if row := next((row for row in rows if name in (row[0], row[2])), None):
+        account = Account(int(row[2]), int(row[3]), row[0], row[5] or "/")
+    elif name.isdecimal() or name == "root":
+        account = Account(0 if name == "root" else int(name), 0)
+    else:
+        raise UserError(f"--user: the container's /etc/passwd has no user {name!r}")
+    if not group:
+        return account
+    known = {"root": "0"} | {
+        row[0]: row[2] for row in (line.split(":") for line in groups.splitlines()) if len(row) > 2
+    }
+    if not (gid := known.get(group, group)).isdecimal():
+        raise UserError(f"--user: the container's /etc/group has no group {group!r}")
+    return Account(account.uid, int(gid), account.name, account.home)
+
+
+def switches(account: Account) -> list[list[str]]:
+    """The programs with which root may become this user, in common images. Each takes a command after it. Pure."""
+    uid, gid = account.uid, account.gid
+    by_name = [["su", "-m", "-s", "/bin/sh", account.name, "-c", 'exec "$0" "$@"', "--"]] if account.name else []
+    return [
+        ["setpriv", f"--reuid={uid}", f"--regid={gid}", "--init-groups" if account.name else "--clear-groups"],
+        *by_name,
+        ["su-exec", f"{uid}:{gid}"],
+        ["gosu", f"{uid}:{gid}"],
+        ["chroot", f"--userspec={uid}:{gid}", "--skip-chdir", "/"],
+        ["nsenter", "-F", "-S", str(uid), "-G", str(gid), "--"],
+    ]
+
+
+async def chosen(client: ProjectClient, service: str, index: int) -> Container:
+    """A running container of a service.
+
+    Raises:
+        UserError: when there is none.
+        StatusError: the API refuses, or cannot be reached.
+    """
+    pods = await client.labelled("Pod")
+    if not (found := replicas(containers_in(pods, client.project), service, index)):
+        hint = f"`kybern compose ps -a` says why, and `kybern compose run --rm {service} COMMAND` starts a container"
+        raise UserError(f"the service {service} is not running", hint)
+    return found[0]
+
+
+async def _run(client: ProjectClient, target: Container, command: Sequence[str], streams: Streams) -> int:
+    """Containerd reports a missing program as a fault of the server, where Docker gives a shell's exit code."""
+    try:
+        return await remote_command.execute(client.api, client.namespace, target.name, target.service, command, streams)
+    except StatusError as error:
+        if not (found := _BAD_PROGRAM.search(error.message)):
+            raise
+    end = "\n" if streams.sizes is None else "\r\n"
+    streams.stderr(f"kybern: {found[1]}{end}".encode())
+    return 127 if "not found" in found[1] or "no such file" in found[1] else 126
+
+
+async def captured(client: ProjectClient, target: Container, command: Sequence[str]) -> tuple[int, str]:
+    """The exit code and the standard output of a command. Raises StatusError."""
+    said = bytearray()
+    streams = Streams(lambda data: said.extend(data[: max(0, _MAX_CAPTURED_BYTES - len(said))]), lambda _: None)
+    code = await _run(client, target, command, streams)
+    return code, said.decode(errors="replace")
+
+
+async def execute(client: ProjectClient, asked: Exec, streams: Streams, output: Output) -> int:
+    """Run a command in a service's container, and return its exit code.
+
+    Raises:
+        UserError: when the service is not running, or has no such user.
+        StatusError: the API refuses, as Pod Security may; or cannot be reached.
+    """
+    target, words = await chosen(client, asked.service, asked.index), wrapped(asked)
+    if asked.user:
+        code, said = await captured(client, target, ["sh", "-c", _WHO])
+        if code:
+            raise UserError(
+                f"--user needs `sh` in the image of {asked.service}", "`kybern compose run --user` does not"
+            )
+        present, _, files = said.partition("\n")
+        passwd, _, groups = files.partition("\n:\n")
+        account = account_of(asked.user, passwd, groups)
+        if present != f"{account.uid}:{account.gid}":
+            words = ["env", f"HOME={account.home}", *words]
+            if not (switch := await _switch(client, target, account) if present.startswith("0:") else []):
+                return await _beside(client, target, asked, account, words, streams, output)
+            words = [*switch, *words]
+    return await _run(client, target, words, streams)
+
+
+async def _switch(client: ProjectClient, target: Container, account: Account) -> list[str]:
+    """The first of the `switches` that is seen to work; empty if none does."""
+    candidates, who = switches(account), ["sh", "-c", "echo $(id -u):$(id -g)"]
+    tests = (
+        f'[ "$({shlex.join([*words, *who])})" = {account.uid}:{account.gid} ] && echo {number} && exit'
+        for number, words in enumerate(candidates)
+    )
+    _, said = await captured(client, target, ["sh", "-c", "; ".join(tests)])
+    return next((words for number, words in enumerate(candidates) if said.strip() == str(number)), [])
+
+
+def ephemeral_container(pod: Document, service: str, account: Account) -> tuple[Document, list[str]]:
+    """A container like a service's, with another user; and the mounted copies of files that it cannot have. Pure.
+
+    Raises:
+        UserError: when it would lack a mount with data.
+    """
+    original = next(each for each in pod["spec"]["containers"] if each["name"] == service)
+    mounts = original.get("volumeMounts", ())
+    # The API allows an ephemeral container no part of a volume.
+    lost = [mount["mountPath"] for mount in mounts if mount.get("subPath")]
+    places = locations_of({"spec": {"template": pod}})[service]
+    if data := [each for each in lost if each not in places or places[each].kind is not Kind.FILES]:
+        problem = f"--user needs a second container in the pod of {service}, which cannot mount {several(data)}"
+        raise UserError(problem, f"`kybern compose run --rm --user {account.uid} {service} COMMAND` has all mounts")
+    user = {"runAsUser": account.uid, "runAsGroup": account.gid, "runAsNonRoot": account.uid != 0}
+    container = {
+        **{key: original[key] for key in ("image", "env", "envFrom", "workingDir") if key in original},
+        "name": f"exec-{secrets.token_hex(4)}",
+        "imagePullPolicy": "IfNotPresent",
+        "targetContainerName": service,
+        "volumeMounts": [mount for mount in mounts if not mount.get("subPath")],
+        "securityContext": {**original.get("securityContext", {}), **user},
+    }
+    return container, lost
+
+
+async def _beside(
+    client: ProjectClient,
+    target: Container,
+    asked: Exec,
+    account: Account,
+    words: Sequence[str],
+    streams: Streams,
+    output: Output,
+) -> int:
+    """Run a command in an ephemeral container, which passes admission as any container does."""
+    from kybern.admin.compose.verbs import run_command  # noqa: PLC0415 - slow, and few commands come here
+
+    if asked.detach:
+        raise UserError(f"--user {asked.user} needs a second container, which cannot be combined with --detach")
+    if (pod := await client.find(("Pod", target.name))) is None:
+        raise UserError(f"the pod {target.name} was deleted")
+    container, lost = ephemeral_container(pod, target.service, account)
+    container = {**container, "command": run_command.escaped(words), "stdin": True, "stdinOnce": True}
+    container = {**(run_command.gated(container, None) or {}), "tty": streams.sizes is not None}
+    where = f"{path(RESOURCES['Pod'], client.namespace, target.name)}/ephemeralcontainers"
+    patch = msgspec.json.encode({"spec": {"ephemeralContainers": [container]}})
+    try:
+        await client.api.ask("PATCH", where, {"fieldManager": "kybern"}, patch, PatchType.STRATEGIC.value)
+    except StatusError as error:
+        if error.code != 403:
+            raise
+        raise UserError(f"--user {asked.user} is not allowed: {error.message}") from error
+    without = f", and without {several(lost)}" if lost else ""
+    output.line(
+        f"warning: for this user the command runs in a second container, with the network, processes and volumes of "
+        f"{asked.service}, but with fresh files of its image{without}"
+    )
+    await run_command.started(client, target.name, container["name"], output.progress)
+    output.close()
+    await remote_command.attach(
+        client.api, client.namespace, target.name, container["name"], run_command.opening(streams)
+    )
+    return await run_command.exit_code(client, target.name, container["name"])

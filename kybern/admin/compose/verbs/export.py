@@ -1,0 +1,52 @@
+"""A project as manifests for kubectl, which cannot copy files. It asks neither the cluster nor Docker."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import replace
+from pathlib import Path
+
+from kybern.admin.compose.cluster.objects import CLAIM, name_of
+from kybern.admin.compose.convert.conversion import ConvertedProject, convert
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.convert.storage import local_files
+from kybern.admin.compose.convert.storage.local_files import Tree
+from kybern.admin.compose.load.project import Project
+from kybern.admin.compose.notes import Note, Weight, require_no_blockers
+
+
+def export(
+    project: Project, settings: ConvertOptions, namespace: str, *, strict: bool, with_data: bool
+) -> ConvertedProject:
+    """Convert a project. Claims that need files of this computer are left to an import, so their pods wait for it.
+
+    Raises:
+        ComposeError: naming the field that breaks a rule.
+        BlockedError: when a service would lack a mount.
+    """
+    converted = convert(project, settings, namespace)
+    notes, awaited = list(converted.notes), set()
+    for claim, origin in converted.origins.items():
+        if isinstance(origin, Tree) or (isinstance(origin, Path) and _is_needed(origin, with_data=with_data)):
+            command = _import_command(claim, origin.path if isinstance(origin, Tree) else origin, converted.namespace)
+            notes.append(Note("", "volumes", f"pods wait for {claim}, which this creates: {command}", Weight.DATA))
+            awaited.add((CLAIM, claim))
+    # A refused service is not among the manifests.
+    require_no_blockers([note for note in notes if strict or note.service not in converted.refused], strict=strict)
+    for namespace_object in (each for each in converted.shared if each["kind"] == "Namespace"):
+        namespace_object["metadata"]["labels"] |= dict.fromkeys(converted.network_labels, "true")
+    return replace(converted, shared=[each for each in converted.shared if name_of(each) not in awaited], notes=notes)
+
+
+def _is_needed(path: Path, *, with_data: bool) -> bool:
+    try:
+        return path.is_file() or (with_data and local_files.has_content(path))
+    except PermissionError:
+        return with_data
+
+
+def _import_command(claim: str, path: Path, namespace: str) -> str:
+    command = shlex.join(["kybern", "volume", "import", claim, str(path) if path.is_dir() else "-", "-n", namespace])
+    return (
+        command if path.is_dir() else f"{shlex.join(['tar', '-chC', str(path.parent), f'./{path.name}'])} | {command}"
+    )

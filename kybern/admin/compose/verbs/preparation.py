@@ -1,0 +1,235 @@
+"""Turns a project into a draft whose images are built, pulled and inspected. No service changes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster import parents, saved_records
+from kybern.admin.compose.cluster.objects import CLAIM, containers_of, images_of, references
+from kybern.admin.compose.cluster.rollout import Rollout
+from kybern.admin.compose.cluster.state import State, being_deleted, read_namespace, read_state
+from kybern.admin.compose.convert.conversion import ConvertedProject, convert
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.convert.storage.claim_names import compose_name
+from kybern.admin.compose.draft import partial_apply, renames
+from kybern.admin.compose.draft.draft import Draft
+from kybern.admin.compose.draft.options import ApplyOptions, Recreate
+from kybern.admin.compose.draft.partial_apply import Scope
+from kybern.admin.compose.execute.session import Session
+from kybern.admin.compose.images import docker_builds, docker_images, pinning, platforms, pull_secret, registry_images
+from kybern.admin.compose.images.docker_images import LocalImage
+from kybern.admin.compose.images.inspection import Inspector, PullFailedError
+from kybern.admin.compose.images.registry_images import Pins
+from kybern.admin.compose.load.project import Project
+from kybern.admin.compose.notes import Note
+from kybern.admin.compose.observe import docker_hostnames
+from kybern.admin.compose.observe.claim_sources import Copy
+from kybern.admin.compose.observe.observation import Goal, judge_release
+from kybern.admin.reporting import warning
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.errors import Reason, StatusError
+from kybern.errors import UserError
+from kybern.images.platforms import unable_to_run
+
+
+class Preparer:
+    """Methods raise ComposeError, UserError and StatusError."""
+
+    def __init__(self, session: Session, options: ApplyOptions) -> None:
+        self._session = session
+        self._client = session.client
+        self._options = options
+        self.inspector = Inspector(session.client, options.timeout, session.progress)
+        # By digest, the platforms of the images that the cluster had before this apply.
+        self._pushed: dict[str, list[str]] = {}
+
+    async def draft(self, project: Project, settings: ConvertOptions, namespace: str) -> Draft:
+        """Convert a project on top of what the cluster has. `namespace` is as for `convert`."""
+        client, options = self._client, self._options
+        state, _ = await asyncio.gather(self._settled_state(project, settings), self.inspector.read_nodes())
+        state = await saved_records.recalled(client, state)
+        state.require_known_rules()
+        inheritance = None
+        if options.parent is not None:
+            inheritance = await parents.read(client, state, options.parent, options.consent.leave_behind)
+            state = parents.as_filled(state, inheritance, compose_name(project))
+            settings = replace(settings, parents_workloads=inheritance.workloads)
+            if inheritance.parent.phase and not inheritance.parent.is_copy:
+                settings = replace(settings, https=settings.https.on_top_of(inheritance.state.owned))
+        settings = renames.on_top_of(replace(settings, policy=options.policy), state, project, options.renames)
+        converted = convert(project, settings, namespace)
+        if inheritance is None:
+            inheritance = await parents.read_original(client, state, converted.shared)
+        choose = partial(partial_apply.choose_services, project, converted, options.services)
+        scope = Scope(
+            choose(with_dependencies=options.with_dependencies),
+            frozenset(map(naming.label, options.idle)),
+            choose(with_dependencies=False) if options.recreate is Recreate.ALWAYS else frozenset(),
+            options.recreate is Recreate.NEVER,
+        )
+        is_whole = not options.services and not options.idle
+        orphans = images_of(state.workloads).keys() - converted.services if is_whole or options.prune else set()
+        scope = partial_apply.fit_scope(scope, state, {*orphans, *settings.mounted.renamed})
+        state, pushed, running, others = await asyncio.gather(
+            judge_release(client, state, self._session.lock.journal),
+            pinning.pushed_for(client, converted),
+            registry_images.running_pins(client, state.workloads),
+            read_namespace(client),
+        )
+        state = replace(state, others=others)
+        digests = pinning.last_digests(converted, state.workloads, pushed)
+        self._pushed = {image.digest: image.platforms for image in pushed}
+        pins = Pins(dict(state.record.images), images_of(state.workloads), running, options.policy)
+        return Draft(project, settings, namespace, converted, state, scope, pins, digests, inheritance)
+
+    def goal(self, draft: Draft) -> Goal:
+        """What to apply, as far as the draft knows its images."""
+        converted = draft.result(force=self._options.force, uninspected=self.inspector.weight_of_failure)
+        return Goal(
+            converted, draft.state, draft.settings.mounted, self._options, draft.scope, inheritance=draft.inheritance
+        )
+
+    async def build(self, converted: ConvertedProject) -> dict[str, str]:
+        """Build the project's images for its nodes. Returns what `building.build_images` does."""
+        builds = platforms.builds_for(converted, self.inspector.processors)
+        return await asyncio.to_thread(docker_builds.build_images, builds, self._session.line)
+
+    def about_absent_platforms(self, goal: Goal) -> list[Note]:
+        """Which services ask for an architecture that no node has. No node could inspect their images either."""
+        started = [each.document for each in goal.converted.workloads if goal.scope.covers(each.document)]
+        nodes = self.inspector.processors.nodes
+        return list(platforms.without_nodes(started, goal.state.workloads, nodes, force=self._options.force))
+
+    def about_platforms(self, goal: Goal) -> list[Note]:
+        """Which of the goal's images their nodes cannot run. Only after `find_images` is that known of all."""
+        started = [each.document for each in goal.converted.workloads if goal.scope.covers(each.document)]
+        pushed, processors = self._pushed | self._session.uploads.platforms, self.inspector.processors
+        return list(platforms.notes(started, goal.state.workloads, processors, pushed, force=self._options.force))
+
+    async def find_images(self, draft: Draft, built: Mapping[str, str], copies: Sequence[Copy]) -> None:
+        """Learn which image each service is to run, and what that declares. The namespace must exist."""
+        options, pins = self._options, draft.pins
+        await self._upload(draft, built)
+        await self.send_logins(draft)
+        if options.pull == "always":
+            await self.pull(draft, ("IfNotPresent", "Always"))
+        elif options.policy.pins_images and not options.pull:
+            await self.pull(draft, ("Always",))
+        if (claims := [copy.claim for copy in copies if copy.is_data]) and docker_builds.has_docker():
+            known = {*pins.recorded, *(image.partition("@")[0] for image in pins.named.values())}
+            # An image that the user has pushed under that name takes precedence over Docker's.
+            pulled = registry_images.tags_of(pinning.pinned(draft.converted, draft.digests))
+            tags = {service: tag for service, tag in pulled.items() if tag not in known}
+            for image in await docker_images.of_copied_data(draft.converted, tags, claims):
+                await self._keep_local_image(draft, image)
+        await self._inspect(draft)
+        if built and self.inspector.processors.has_guessed_wrong:
+            # The master's architecture was a wrong guess, and the nodes have now told theirs.
+            await self._upload(draft, await self.build(self.goal(draft).converted))
+            await self._inspect(draft)
+        if options.with_data:
+            moving = await asyncio.to_thread(docker_hostnames.of_moving_services, draft.converted, draft.state)
+            draft.keep_hostnames(moving)
+
+    async def _upload(self, draft: Draft, built: Mapping[str, str]) -> None:
+        for name, source in built.items():
+            # A node finds a digest only within its repository, so the same build of another service does not count.
+            present = {image.partition("@")[2] for image in draft.pins.named.values() if image.startswith(f"{name}@")}
+            draft.digests[name] = await self._session.uploads.add(source, name, present)
+
+    async def _inspect(self, draft: Draft) -> None:
+        converted, known = draft.to_inspect("Never" if self._options.pull == "never" else "")
+        # A tag that was pushed again keeps its name, under which the facts about its earlier image are known.
+        workloads = [each.document for each in converted.workloads]
+        pushed = pinning.annotated_digests(workloads)
+        again = platforms.changed_services(workloads, draft.state.workloads)
+        again &= {service for service, image in images_of(workloads).items() if image in pushed}
+        draft.learn(await self.inspector.inspect(converted, known, again))
+
+    async def _settled_state(self, project: Project, settings: ConvertOptions) -> State:
+        """The state, once an earlier delete has ended, and each claim that was being filled has its data or is gone."""
+        client = self._client
+        state = await read_state(client)
+        if not self._options.dry_run and not state.workloads and (leaving := await being_deleted(client, state)):
+            # `kybern delete` returns before the pods have stopped, and their claims and namespace go after them.
+            for name in leaving:
+                await Rollout(client, self._options.timeout, self._session.progress).wait_until_gone(name)
+            state = await read_state(client)
+        if self._options.dry_run or not state.unfinished:
+            return state
+        converted = convert(project, replace(settings, mounted=state.mounted()))
+        used = {*state.owned, *references([workload.document for workload in converted.workloads])}
+        for claim in (name for name in state.unfinished if (CLAIM, name) in used):
+            self._session.line(f"waiting for an earlier copy into the volume {claim} to end")
+            await VolumeRequests(client.api, client.namespace, lambda _: None).settle(claim, self._options.timeout)
+        return await read_state(client)
+
+    async def _keep_local_image(self, draft: Draft, image: LocalImage) -> None:
+        """Pin the image that has written a service's data. If no registry has it, the cluster gets it from Docker."""
+        name, uploads = f"localhost/{self._client.namespace}/{image.service}:moved", self._session.uploads
+        pin = image.pin if not image.doubt or await self._is_pulled_anyway(draft, image) else ""
+        if not pin and not image.id:
+            return
+        try:
+            draft.pins.recorded[image.tag] = pin or f"{name}@{await uploads.add(image.id, name, is_built=False)}"
+        except StatusError as error:
+            if error.reason != Reason.FORBIDDEN:
+                raise
+            self._session.line(warning(f"{image.service} may get another {image.tag} than Docker has: {error.message}"))
+        else:
+            self._session.line(f"{image.service} keeps the {image.tag} that Docker has, until `kybern compose pull`")
+
+    async def _is_pulled_anyway(self, draft: Draft, image: LocalImage) -> bool:
+        """Whether a node gets an image about which its registry has not told this computer.
+
+        A node has its own address, logins and mirrors. If it gets nothing either, the image may be a local one:
+        Docker Hub refuses the names that it does not have. Docker's copy then serves, if the nodes can run it.
+        """
+        asked = registry_images.pinned(draft.converted, {image.service: image.pin}, {})
+        asked = registry_images.only(asked, [image.service], "IfNotPresent")
+        with suppress(PullFailedError):
+            if answer := (await self.inspector.inspect(asked, {})).get(image.service):
+                draft.learn({**draft.settings.images, image.service: answer})
+                return True
+        problem = f"neither this computer nor a node gets {image.tag} from its registry: {image.doubt}"
+        users = [each.document for each in asked.workloads if containers_of(each.document)]
+        architectures = self.inspector.processors.likely_for(users)
+        if image.id and architectures and len(unable_to_run([image.architecture], architectures)) == len(architectures):
+            hint = (
+                f"Docker's copy is for {image.architecture}, and the nodes are {architectures[0]}. Try again later, "
+                "or give a login with --with-registry-auth. If you have built the image, run "
+                f"`docker build --platform linux/{architectures[0]}` and `kybern image push`"
+            )
+            raise UserError(f"nothing was changed: {problem}", hint)
+        self._session.line(warning(problem))
+        return False
+
+    async def send_logins(self, draft: Draft) -> None:
+        """Pass a parent's logins on, and carry out --with-registry-auth. Built and pushed images need no login."""
+        if draft.inheritance is not None and (secret := draft.inheritance.by_hand.get(("Secret", pull_secret.NAME))):
+            self.inspector.pull_secrets = await pull_secret.inherit(self._client, secret, self._session.line)
+        if self._options.with_registry_auth:
+            workloads = [each.document for each in pinning.pinned(draft.converted, draft.digests).workloads]
+            images = set(images_of(workloads).values()) - pinning.annotated_digests(workloads).keys()
+            self.inspector.pull_secrets = await pull_secret.send(self._client, images, self._session.line)
+
+    async def pull(self, draft: Draft, policies: Collection[str]) -> dict[str, str]:
+        """Ask the registries what the chosen services' tags stand for. Returns those tags, by service."""
+        converted = pinning.pinned(draft.converted, draft.digests)
+        tags = {
+            s: tag for s, tag in registry_images.tags_of(converted, policies).items() if s in (draft.scope.chosen or ())
+        }
+        answers = await self.inspector.inspect(registry_images.only(converted, tags, "Always"), {}) if tags else {}
+        for service, tag in tags.items():
+            if service in answers and (digest := answers[service].facts.digest):
+                draft.pins.recorded[tag] = f"{tag}@{digest}"
+            elif "IfNotPresent" in policies:
+                why = self.inspector.obstacle or "a node's Kybern or its runtime does not report it"
+                hint = "name the new version in `image:`"
+                raise UserError(f"nothing was changed: the digest of {tag} is not known: {why}", hint)
+        return tags

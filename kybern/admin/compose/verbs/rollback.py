@@ -1,0 +1,123 @@
+"""Observes what a rollback depends on, and carries it out: on request, or after an update has failed."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import msgspec
+
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.objects import CLAIM, ProjectClient, format_name, images_of
+from kybern.admin.compose.cluster.revisions import Revision
+from kybern.admin.compose.cluster.rollout import RolloutError
+from kybern.admin.compose.cluster.state import State, read_state
+from kybern.admin.compose.draft import container_data
+from kybern.admin.compose.draft.options import ApplyOptions
+from kybern.admin.compose.execute import data_backups
+from kybern.admin.compose.execute.fingerprints import DataChangedError, read_fingerprints
+from kybern.admin.compose.execute.session import Session
+from kybern.admin.compose.images import pinning, registry_images
+from kybern.admin.compose.images.inspection import Inspector
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.observe.observation import Goal, has_recovered, observe
+from kybern.admin.compose.plan import failure, untouched
+from kybern.admin.compose.plan.guards import openings, restrictions
+from kybern.admin.compose.plan.guards.demands import check_goal
+from kybern.admin.compose.plan.rollback import choose_target, is_restored, plan_rollback
+from kybern.api.errors import StatusError
+from kybern.api.types import Pod
+from kybern.errors import UserError
+
+
+async def roll_back(session: Session, options: ApplyOptions, proof: untouched.Proof | None = None) -> None:
+    """Return to an earlier apply; with a `proof`, only if that holds. Raises UserError and StatusError."""
+    client = session.client
+    inspector = Inspector(client, options.timeout, session.progress)
+    state, _ = await asyncio.gather(read_state(client), inspector.read_nodes())
+    state.require_known_rules()
+    target = choose_target(state, session.lock.journal, options)
+    revision, kept = restrictions.kept_in(target.revision, state)
+    revision, closed = openings.keep_closed(revision, state)
+    kept += closed
+    if revision != target.revision:
+        target = replace(target, revision=revision, entry=replace(target.entry, packed=revision.pack()))
+    restores = options.restore and not is_restored(state, target)
+    converted = target.revision.as_project(client.project, client.namespace)
+    converted = replace(converted, notes=[*kept, *await _lost_parts(client, state, target.revision, restores=restores)])
+    # A rollback inspects no image, so it cannot tell whether a container's data would be lost.
+    weight = Weight.DATA if inspector.weight_of_failure is Weight.DATA else Weight.BLOCKS
+    converted = container_data.protect(converted, state, force=options.force, uninspected=weight)
+    goal = Goal(converted, state, state.mounted(), options, unwanted=state.last_manifests)
+    seen = await observe(client, goal)
+    # The return to the previous apply undoes the last one. Any other is an update, which must not skip it.
+    if not target.slot:
+        seen = replace(seen, has_recovered=await has_recovered(client, state))
+    backups = {}
+    if options.restore:
+        seen = replace(seen, facts=stopping.without(seen.facts, await stopping.one_offs(client)))
+    if restores:
+        check_goal(goal, seen)
+        if not options.dry_run:
+            await _pull_images(inspector, goal)
+        backups = await data_backups.find(client, target.entry.backups.claims, session.line)
+        await data_backups.check_others(client, backups, session.line)
+    plan = plan_rollback(goal, seen, target, backups, session.next_number(state), proof)
+    session.notes(plan.notes)
+    await session.execute(plan, state)
+
+
+async def after_failure(session: Session, goal: Goal, error: RolloutError, *, is_asked: bool) -> str:
+    """Go back if the user has asked for that, and no data is at stake. Returns what to tell the user, if anything."""
+    state = await read_state(session.client)
+    history = state.history
+    if history.previous.revision is None or history.current.has(history.previous.revision):
+        return ""
+    proof = None
+    if not history.current.has_succeeded:
+        pods = [msgspec.convert(document, Pod) for document in await session.client.labelled("Pod")]
+        if touched := failure.touched_data(goal, state, pods):
+            proof = untouched.proof_for(goal, state, pods, session.fingerprints) if is_asked else None
+            # The rollback compares again. This first look keeps it from stopping services in vain.
+            if proof is None or await read_fingerprints(session.client, proof.fingerprints) != proof.fingerprints:
+                return failure.ways_back(touched, history)
+    if history.current.has_succeeded or not is_asked:
+        return "--rollback returns to the previous apply"
+    session.line(f"{error}: rolling back to the previous apply")
+    asked = goal.options
+    options = ApplyOptions(force=asked.force, timeout=asked.timeout, wait=True, like_up=asked.like_up, backup=False)
+    session.command, session.commit = options.command(is_rollback=True), ""
+    try:
+        await roll_back(session, options, proof)
+    except (UserError, StatusError) as second:
+        if proof is not None and isinstance(second, DataChangedError):
+            stopped = "".join(f"{name} stays stopped; " for _, name in proof.to_stop)
+            return stopped + failure.ways_back(sorted(proof.fingerprints), history)
+        return f"the rollback has failed too ({second}), and --rollback tries it again"
+    error.forget_pods()
+    return "the project is back at the previous apply"
+
+
+async def _lost_parts(client: ProjectClient, state: State, revision: Revision, *, restores: bool) -> list[Note]:
+    present = {*state.owned, *((CLAIM, name) for name in state.claims)}
+    lost = [format_name(name) for name in revision.needs if name not in present]
+    lost += await pinning.lost_images(client, revision.documents)
+    notes = [Note("", name, "the previous apply needs it, and it is gone", Weight.BLOCKS) for name in lost]
+    for name in await pinning.moved_tags(client, revision.documents):
+        text = f"{name} is not rolled back, because it was pushed again. Push the earlier image, and"
+        if restores:
+            notes.append(Note("", "image", f"{text} type this command again", Weight.BLOCKS))
+        else:
+            notes.append(Note("", "image", f"{text} apply", inherited=True))
+    return notes
+
+
+async def _pull_images(inspector: Inspector, goal: Goal) -> None:
+    """No row is given up for an image that cannot be had."""
+    present, wanted = images_of(goal.state.workloads), images_of(goal.scope.covered(goal.converted))
+    services = [service for service, image in wanted.items() if present.get(service) != image]
+    try:
+        await inspector.inspect(registry_images.only(goal.converted, services), {})
+    except UserError as error:
+        error.hint = "if the service's node still has the image, first use --rollback alone, and then add --with-data"
+        raise

@@ -1,0 +1,163 @@
+"""`up`, `pull` and the rollback: prepare images, observe, plan, execute. See docs/design/compose-plans.md."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import partial
+
+from msgspec import structs
+
+from kybern.admin.compose.cluster import parents
+from kybern.admin.compose.cluster.objects import ProjectClient, name_of
+from kybern.admin.compose.cluster.rollout import RolloutError
+from kybern.admin.compose.cluster.state import read_state
+from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.draft.draft import Draft
+from kybern.admin.compose.draft.options import ApplyOptions, Recreate
+from kybern.admin.compose.execute.base import Plan
+from kybern.admin.compose.execute.records import StoreRecord
+from kybern.admin.compose.execute.session import Session
+from kybern.admin.compose.images import docker_builds
+from kybern.admin.compose.load.project import Project
+from kybern.admin.compose.notes import BlockedError, Output
+from kybern.admin.compose.observe.checkout import commit_of
+from kybern.admin.compose.observe.observation import Goal, Observed, about_nodes, has_recovered, observe
+from kybern.admin.compose.plan.guards.demands import check_goal
+from kybern.admin.compose.plan.sequence import Operations
+from kybern.admin.compose.plan.up import going_back_by_themselves, plan_up
+from kybern.admin.compose.verbs import rollback
+from kybern.admin.compose.verbs.preparation import Preparer
+from kybern.admin.reporting import warning
+from kybern.api.helpers.deploys import Command
+
+__all__ = ["Applier", "ApplyOptions", "Recreate", "forget_pulled"]
+
+
+class Applier:
+    """Applies a project, or returns it to an earlier apply.
+
+    Both raise BlockedError before they change anything, RolloutError when a service does not reach a state that is
+    waited for, ComposeError for an invalid file, and other UserErrors and StatusError when a step fails.
+    """
+
+    def __init__(self, client: ProjectClient, options: ApplyOptions, output: Output) -> None:
+        self._options = options
+        self._client = client
+        self._session = partial(Session, client, output, timeout=options.timeout, dry_run=options.dry_run)
+
+    async def apply(self, project: Project, settings: ConvertOptions, namespace: str = "") -> ConvertedProject:
+        """Make the cluster run the project, and return its final manifests. `namespace` is as for `convert`."""
+        options = self._options
+        all_notes = options.all_notes or not options.policy.is_brief
+        if settings.build and not options.dry_run and any(each.get("build") for each in project.services.values()):
+            docker_builds.examine_builder()
+        async with self._session(options.command(), all_notes=all_notes) as session, AsyncExitStack() as stack:
+            if options.parent is not None:
+                await parents.check_access(session.client, options.parent)
+                if not options.parent.is_copy:
+                    old = parents.client_of(self._client, options.parent)
+                    other = Session(old, session, Command("up"), dry_run=options.dry_run)
+                    session.other_lock = (await stack.enter_async_context(other)).lock
+            session.commit = await asyncio.to_thread(commit_of, project.folder)
+            planned = None
+            while planned is None:
+                preparer = Preparer(session, options)
+                planned = await _plan(session, preparer, await preparer.draft(project, settings, namespace))
+            goal, plan = planned
+            session.notes(plan.notes, goal.converted.notes)
+            try:
+                await session.execute(plan, goal.state)
+            except RolloutError as error:
+                is_asked = options.atomic or error.service in going_back_by_themselves(project, options)
+                if advice := await rollback.after_failure(session, goal, error, is_asked=is_asked):
+                    error.hint = "; ".join(filter(None, (error.hint, advice)))
+                raise
+            return goal.converted
+
+    async def roll_back(self) -> None:
+        """Return to an earlier apply, and with `restore` to its data."""
+        async with self._session(self._options.command(is_rollback=True)) as session:
+            await rollback.roll_back(session, self._options)
+
+    async def pull(self, project: Project, settings: ConvertOptions, namespace: str = "") -> None:
+        """Have nodes pull the services' images, and record them for the next apply. No service changes."""
+        async with self._session(Command("pull")) as session:
+            preparer = Preparer(session, replace(self._options, with_dependencies=False))
+            draft = await preparer.draft(project, settings, namespace)
+            is_new = not namespace and not session.lock.is_held and not draft.state.owned and not draft.state.claims
+            if is_new and await session.client.find(("Namespace", project.name)) is None:
+                await _create_namespace(session, draft.converted)
+                draft = await preparer.draft(project, settings, namespace)
+            pins, operations = draft.pins, Operations(draft.state)
+            await preparer.send_logins(draft)
+            tags = await preparer.pull(draft, ("IfNotPresent", "Always"))
+            operations.store("for the next `up`", structs.replace(draft.settings.mounted.record, images=pins.recorded))
+            for service, tag in tags.items():
+                named, pin = pins.named.get(service, ""), pins.recorded[tag]
+                is_running = pins.exact(service, named) == pin
+                operations.tell(f"{service}: {pin} {'is up to date' if is_running else 'pulled'}")
+                if named == tag and not is_running:
+                    text = f"{service} names no digest yet, so a restart before `up` may run the new image"
+                    operations.tell(warning(text))
+            await session.execute(Plan(operations.all), draft.state)
+
+
+async def forget_pulled(client: ProjectClient, tags: Collection[str], output: Output) -> None:
+    """Let the next apply build these images, as a build replaces a pulled image in Docker. Raises as `Applier`."""
+    async with Session(client, output, Command("build")) as session:
+        state = await read_state(session.client)
+        images = {tag: pin for tag, pin in state.record.images.items() if tag not in tags}
+        if images != state.record.images:
+            state.require_known_rules()
+            record = structs.replace(state.record, images=images)
+            await session.execute(Plan([StoreRecord("the images were built", record)]), state)
+
+
+async def _plan(session: Session, preparer: Preparer, draft: Draft) -> tuple[Goal, Plan] | None:
+    """None if another command has created the project meanwhile, so that all has to be read again."""
+    client, goal = session.client, preparer.goal(draft)
+    seen = first = await _observe(session, preparer, goal)
+    check_goal(goal, seen)
+    images = [build.image for build in goal.converted.builds]
+    if not goal.options.dry_run:
+        if first.has_namespace and not session.lock.is_held and await session.lock.acquire():
+            return None
+        built = await preparer.build(goal.converted)
+        if not first.has_namespace:
+            await _create_namespace(session, goal.converted)
+            if session.lock.journal.deploys:
+                return None
+        await preparer.find_images(draft, built, seen.copies)
+        images, before, goal = session.uploads.names, goal.converted, preparer.goal(draft)
+        if goal.converted != before or preparer.inspector.is_unable:
+            seen = await _observe(session, preparer, goal)
+        if not first.has_namespace:
+            # The plan is about the cluster without the namespace, which goes again if the apply is refused.
+            seen = replace(seen, facts=first.facts) if first.facts.trash else seen
+            of_namespace = {name: step for name, step in first.steps.items() if name[0] == "Namespace"}
+            seen = replace(seen, steps={**seen.steps, **of_namespace})
+    seen = replace(seen, notes=[*seen.notes, *preparer.about_platforms(goal)])
+    seen = replace(seen, has_recovered=await has_recovered(client, goal.state))
+    try:
+        return goal, plan_up(draft, goal, seen, session.next_number(goal.state), images)
+    except BlockedError:
+        if not first.has_namespace and not goal.options.dry_run:
+            await client.delete(("Namespace", client.namespace))
+        raise
+
+
+async def _observe(session: Session, preparer: Preparer, goal: Goal) -> Observed:
+    seen = await observe(session.client, goal)
+    of_nodes = [*await about_nodes(preparer.inspector, goal), *preparer.about_absent_platforms(goal)]
+    return replace(seen, notes=[*seen.notes, *of_nodes])
+
+
+async def _create_namespace(session: Session, converted: ConvertedProject) -> None:
+    """The lock and the inspections need it."""
+    document = next(each for each in converted.shared if name_of(each)[0] == "Namespace")
+    await session.client.apply(document, force=False)
+    await session.lock.acquire()

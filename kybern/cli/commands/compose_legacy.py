@@ -98,7 +98,7 @@ def apply(
     import_aiohttp()
     # Imported here because it takes half a second.
     from kybern.admin.compose.draft import renames  # noqa: PLC0415
-    from kybern.admin.compose.plan.guards.claim_changes import Consent  # noqa: PLC0415
+    from kybern.admin.compose.draft.options import Consent  # noqa: PLC0415
     from kybern.admin.compose.verbs.up import ApplyOptions  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415
 

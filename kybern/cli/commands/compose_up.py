@@ -152,7 +152,7 @@ def up(
     # Imported here because it takes half a second.
     from kybern.admin.compose.cluster import parents  # noqa: PLC0415
     from kybern.admin.compose.draft import renames  # noqa: PLC0415
-    from kybern.admin.compose.plan.guards.claim_changes import Consent  # noqa: PLC0415
+    from kybern.admin.compose.draft.options import Consent  # noqa: PLC0415
     from kybern.admin.compose.verbs import attached, exit_code, selecting  # noqa: PLC0415
     from kybern.admin.compose.verbs.up import ApplyOptions, Recreate  # noqa: PLC0415
     from kybern.cli.util import compose_logs, compose_project  # noqa: PLC0415

@@ -142,7 +142,7 @@ async def test_down_with_volumes_spares_what_docker_spares(
     db = "volumes: ['own:/a', './data:/b', 'bound:/c', /d], expose: [80]"
     rest = "  tool: {image: c, volumes: ['dumps:/a', /b]%s}\n"
     rest += "volumes: {own: , dumps: , bound: {driver_opts: {type: none, o: bind, device: ./bound}}}"
-    monkeypatch.setattr("kybern.admin.compose.observe.claim_sources.fill", AsyncMock(return_value=[]))
+    monkeypatch.setattr("kybern.admin.compose.execute.claim_import.fill", AsyncMock(return_value=[]))
     options = up_options(services=["tool"], idle=["tool"])
     await shop.apply(db, rest % "", options)
     await shop.apply(db, rest % ", profiles: [tools]", https=HttpsChoices((Site("db", "shop.example"),)))

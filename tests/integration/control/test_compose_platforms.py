@@ -41,7 +41,7 @@ def have_data_in_docker(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
         return []
 
     monkeypatch.setattr(docker_builds, "has_docker", lambda: True)
-    monkeypatch.setattr("kybern.admin.compose.observe.claim_sources.fill", fill)
+    monkeypatch.setattr("kybern.admin.compose.execute.claim_import.fill", fill)
     monkeypatch.setattr("kybern.admin.compose.convert.storage.local_docker.containers", list)
     (shop.folder / "data").mkdir()
     (shop.folder / "data" / "rows").write_text("1")

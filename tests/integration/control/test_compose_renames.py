@@ -11,6 +11,7 @@ import pytest
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
 from kybern.admin.compose.convert.storage import local_docker
+from kybern.admin.compose.execute import claim_import
 from kybern.admin.compose.observe import claim_sources
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
@@ -53,7 +54,7 @@ async def test_what_was_copied_is_remembered_without_the_namespace(shop: Shop, m
         await client.apply(next(each for each in converted.shared if each["metadata"]["name"] == "data"), force=True)
         return []
 
-    monkeypatch.setattr(claim_sources, "fill", fill)
+    monkeypatch.setattr(claim_import, "fill", fill)
     monkeypatch.setattr(claim_sources, "has_docker", lambda: True)
     for name, answer in {"volume_names": {"shop_data"}, "volume_sizes": {}, "containers": []}.items():
         monkeypatch.setattr(local_docker, name, lambda answer=answer: answer)

@@ -12,8 +12,8 @@ from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.convert.storage.grouping import claims_of
+from kybern.admin.compose.draft.options import Consent
 from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.plan.guards.claim_changes import Consent
 from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.cli.util.compose_project import user_errors
 from kybern.errors import UserError

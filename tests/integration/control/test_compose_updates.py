@@ -207,7 +207,7 @@ async def test_a_move_keeps_the_image_of_dockers_container(
     monkeypatch.setattr(docker_builds, "has_docker", lambda: True)
     monkeypatch.setattr(local_docker, "containers", lambda: [container])
     monkeypatch.setattr(local_docker, "repository_digests", lambda name: [f"a@{ONE if name == 'id' else TWO}"])
-    monkeypatch.setattr("kybern.admin.compose.observe.claim_sources.fill", fill)
+    monkeypatch.setattr("kybern.admin.compose.execute.claim_import.fill", fill)
     (shop.folder / "data").mkdir()
     (shop.folder / "data" / "rows").write_text("1")
     await shop.apply("volumes: ['./data:/data']", options=options)

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
 from kybern.admin.compose.draft.renames import Renames
 from kybern.admin.compose.mounted import Parent
-from kybern.admin.compose.plan.guards.claim_changes import Consent
 from kybern.admin.compose.policy import COMPOSE, OLDER, Policy
 from kybern.api.helpers.deploys import Command
 
@@ -19,6 +18,18 @@ class Recreate(StrEnum):
     CHANGED = "changed"
     ALWAYS = "always"
     NEVER = "never"
+
+
+@dataclass(frozen=True)
+class Consent:
+    """What the user's options allow. Each set has names of claims."""
+
+    leave_behind: Collection[str] = ()
+    share: Collection[str] = ()
+    copy_again: Collection[str] = ()
+    # --force-conflicts lets a mount of a folder leave its data.
+    force: bool = False
+    no_data: bool = False
 
 
 @dataclass(frozen=True)

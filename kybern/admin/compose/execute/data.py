@@ -9,10 +9,9 @@ from functools import partial
 
 from kybern.admin.compose.cluster.objects import CLAIM, format_name
 from kybern.admin.compose.convert.conversion import ConvertedProject
-from kybern.admin.compose.execute import data_backups
+from kybern.admin.compose.execute import claim_import, data_backups, folder_sync
 from kybern.admin.compose.execute.base import Context, Effect, Operation
 from kybern.admin.compose.execute.data_backups import BackupFailedError
-from kybern.admin.compose.observe import claim_sources, folder_changes
 from kybern.admin.compose.observe.claim_sources import Copy
 from kybern.admin.compose.observe.folder_changes import Update
 from kybern.admin.reporting import warning
@@ -90,7 +89,7 @@ class Fill(Operation):
         copy, report = self.copy, context.output.line
         report(f"copying {copy.source} ({size(copy.size)})")
         progress = partial(context.output.progress, copy.claim, total=copy.size)
-        for text in await claim_sources.fill(context.client, self.converted, copy, progress, report):
+        for text in await claim_import.fill(context.client, self.converted, copy, progress, report):
             report(warning(text))
         report(self.summary())
 
@@ -111,7 +110,7 @@ class SendFiles(Operation):
         return f"{count(len(self.update.changes), 'file')} copied into the volume {self.update.claim}"
 
     async def run(self, context: Context) -> None:
-        await folder_changes.carry_out(context.client, self.update, context.output.line)
+        await folder_sync.send_changes(context.client, self.update, context.output.line)
 
 
 @dataclass(frozen=True)
@@ -125,7 +124,7 @@ class NoteFiles(Operation):
         return f"the files of the volume {self.update.claim} would be noted"
 
     async def run(self, context: Context) -> None:
-        await folder_changes.carry_out(context.client, self.update, context.output.line)
+        await folder_sync.send_changes(context.client, self.update, context.output.line)
 
 
 def _volumes(claims: Collection[str]) -> str:

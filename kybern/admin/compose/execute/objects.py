@@ -9,14 +9,13 @@ from typing import Literal
 
 from kybern.admin.compose.cluster import saved_records
 from kybern.admin.compose.cluster.foreign_content import foreign_content
-from kybern.admin.compose.cluster.objects import RESOURCES, ObjectName, format_name, name_of
+from kybern.admin.compose.cluster.objects import RESOURCES, ObjectName, ProjectClient, format_name, name_of
 from kybern.admin.compose.execute.base import Context, Effect, Operation
 from kybern.admin.compose.mounted import Record
+from kybern.admin.compose.observe.added_by_hand import Protection
 from kybern.admin.compose.observe.difference import Difference
 from kybern.admin.compose.observe.dry_runs import Action, Step
 from kybern.admin.compose.ownership import Document
-from kybern.admin.compose.plan.guards import protections
-from kybern.admin.compose.plan.guards.protections import Protection
 from kybern.admin.reporting import Detail, warning
 from kybern.api.errors import Reason, StatusError
 from kybern.client.interface import Propagation
@@ -58,7 +57,7 @@ class Apply(Operation):
     async def run(self, context: Context) -> None:
         client = context.client
         if self.protection:
-            await protections.create(client, self.document, self.protection)
+            await _create_protected(client, self.document, self.protection)
         else:
             await client.apply(self.document, force=self.force)
         kind, name = name_of(self.document)
@@ -152,3 +151,19 @@ class DeleteNamespace(Operation):
             report(warning("the next apply will not know that this computer's data is out of date; give it --no-data"))
         await client.delete(self.name)
         report(f"{format_name(self.name)} removed")
+
+
+# What is passed on must not belong to the project's field manager, whose next apply would remove it.
+_MANAGER = "kybern-added-by-hand"
+
+
+async def _create_protected(client: ProjectClient, ingress: Document, protection: Protection) -> None:
+    """Create an Ingress that has a protection from its first moment. Raises StatusError."""
+    metadata, tls = ingress["metadata"], {"tls": protection.tls} if protection.tls else {}
+    annotations = {**metadata["annotations"], **protection.annotations}
+    whole = {**ingress, "metadata": {**metadata, "annotations": annotations}, "spec": {**ingress["spec"], **tls}}
+    await client.apply(whole, force=False, manager=_MANAGER)
+    await client.apply(ingress, force=False)
+    # This leaves the file's fields to the project alone, or their next edit would be a conflict.
+    added = {**ingress, "metadata": {"name": metadata["name"], "annotations": protection.annotations}, "spec": tls}
+    await client.apply(added, force=False, manager=_MANAGER)

@@ -9,10 +9,9 @@ from kybern.admin import writers
 from kybern.admin.compose.cluster import parents
 from kybern.admin.compose.cluster.objects import RESOURCES, format_name, name_of
 from kybern.admin.compose.convert.conversion import ConvertedProject
-from kybern.admin.compose.execute import data_backups
+from kybern.admin.compose.execute import claim_import, data_backups
 from kybern.admin.compose.execute.base import Context, Effect, Operation
 from kybern.admin.compose.mounted import Parent
-from kybern.admin.compose.observe import claim_sources
 from kybern.admin.compose.ownership import Document, field_manager
 from kybern.admin.reporting import only_notices
 from kybern.admin.volumes.volume_requests import VolumeRequests
@@ -97,7 +96,7 @@ class Inherit(Operation):
             node = (
                 ""
                 if await requests.find(claim)
-                else await claim_sources.node_for(client, self.converted, dict(document))
+                else await claim_import.node_for(client, self.converted, dict(document))
             )
             fields[claim] = {
                 "action": "restore",

@@ -1,4 +1,4 @@
-"""Sends the files that a user has changed into the claim of a writable folder.
+"""Finds the files that a user has changed in a writable folder, and that may be sent into its claim.
 
 A Compose file does not say whether a service writes to such a folder, but the claim does. Once a service has added or
 changed a file there, the folder is data, and gets nothing more: parts of two databases must never be mixed. A service
@@ -13,35 +13,27 @@ import base64
 import dataclasses
 import os
 import socket
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import msgspec
 
-from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import CLAIM, ObjectName, ProjectClient, name_of
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
-from kybern.admin.compose.convert.service.config_objects import content_object
 from kybern.admin.compose.convert.storage import local_docker, local_files
 from kybern.admin.compose.convert.storage.local_docker import DockerError
-from kybern.admin.compose.convert.storage.mac_owners import Handover
 from kybern.admin.compose.convert.storage.model import DataFolder
-from kybern.admin.compose.execute import handover
 from kybern.admin.compose.images.docker_builds import has_docker
 from kybern.admin.compose.mounted import FOLLOW, Kind
 from kybern.admin.compose.notes import Note, Weight
-from kybern.admin.compose.ownership import RECORD, ROLE
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_files import FILES_PATH
-from kybern.errors import UserError
 from kybern.formats import small_folders
-from kybern.formats.tar import PIECE_BYTES
 from kybern.formatting import several
-from kybern.struct import replace
 
-_KEY = "sent.json"
+SENT_KEY = "sent.json"
 _UNKNOWN_ROUTE = "could not find the requested resource"
 
 
@@ -182,7 +174,7 @@ def _digests(files: Mapping[str, Version]) -> dict[str, str]:
 
 def recorded(state: State, claim: str) -> Sent | None:
     """What a project has noted about the files that a claim has got. Pure."""
-    text = state.owned.get(record_name(state.project, claim), {}).get("data", {}).get(_KEY, "")
+    text = state.owned.get(record_name(state.project, claim), {}).get("data", {}).get(SENT_KEY, "")
     try:
         return msgspec.json.decode(base64.b64decode(text), type=Sent)
     except msgspec.DecodeError:
@@ -218,46 +210,3 @@ def _require_own_files(folder: DataFolder, paths: list[str]) -> None:
         raise NotFollowingError(f"Docker does not say whether containers write to the folder: {error}") from error
     if writers := local_docker.writers(folder.path, containers):
         raise NotFollowingError(f"{several(writers)} may be writing to the folder. Run `docker compose stop` first")
-
-
-async def carry_out(client: ProjectClient, update: Update, report: Callable[[str], object]) -> None:
-    """Send the files, and record those that have arrived.
-
-    Raises:
-        UserError, StatusError: when a file cannot be sent.
-    """
-    name = record_name(client.project, update.claim)
-    if update.sent is None:
-        await client.delete(name)
-        return
-    files, change = dict(update.sent.files), None
-    # A file that replaces another gets the owner and the mode of that one.
-    if update.converted is not None and not all(replaces for _, replaces in update.changes.values()):
-        change = await handover.for_claim(client, update.converted, update.claim, update.folder, report)
-    try:
-        for path, (version, replaces) in update.changes.items():
-            try:
-                await _send(client, update, path, {"digest": version.digest, "replaces": replaces}, change)
-            except (OSError, StatusError) as error:
-                problem = f"{update.folder / path} cannot be copied into the volume {update.claim}: {error}"
-                hint = "the next apply continues with the files that are still missing, unless you add --no-data"
-                raise UserError(problem, hint) from error
-            files[path] = version
-            report(f"{update.claim}/{path} copied")
-    finally:
-        document = content_object(*name, {_KEY: msgspec.json.encode(replace(update.sent, files=files))})
-        document["metadata"]["labels"] = {naming.PROJECT: client.project, ROLE: RECORD}
-        await client.apply(document, force=True)
-
-
-async def _send(
-    client: ProjectClient, update: Update, path: str, digests: Mapping[str, str], change: Handover | None
-) -> None:
-    with (update.folder / path).open("rb") as file:
-        status = os.fstat(file.fileno())
-        query = {"namespace": client.namespace, "claim": update.claim, "path": path, **digests}
-        uid, mode = change.of(status.st_uid, status.st_mode) if change else (status.st_uid, status.st_mode)
-        query |= {"uid": str(uid), "gid": str(status.st_gid), "mode": str(mode & 0o777)}
-        for offset in range(0, max(status.st_size, 1), PIECE_BYTES):
-            piece = {"offset": str(offset), "last": str(offset + PIECE_BYTES >= status.st_size).lower()}
-            await client.api.ask("PUT", FILES_PATH, query | piece, file.read(PIECE_BYTES), "application/octet-stream")

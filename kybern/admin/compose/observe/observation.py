@@ -28,9 +28,8 @@ from kybern.admin.compose.observe.dry_runs import Step, is_part, try_out
 from kybern.admin.compose.observe.folder_changes import Update
 from kybern.admin.compose.observe.leftovers import Removals
 from kybern.admin.compose.ownership import COPY, role_of
-from kybern.admin.compose.plan.data_at_risk import other_images
-from kybern.admin.compose.plan.guards import claim_changes
 from kybern.admin.compose.releases import failed_releases
+from kybern.admin.compose.releases.versions import other_images
 from kybern.admin.writers import is_stopped
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.deploys import Journal
@@ -196,7 +195,7 @@ async def _facts(client: ProjectClient, goal: Goal, copies: Sequence[Copy]) -> F
         # The project may have had an earlier namespace, and must not start on stale files. Only administrators see
         # that data, and they are told whose it is.
         return replace(await gathering.gather(client.api, client.namespace, patience=patience), adopted=None)
-    if goal.options.renews_volumes or claim_changes.changes_mounts(converted, state.workloads):
+    if goal.options.renews_volumes or claim_sources.changes_mounts(converted, state.workloads):
         return await gathering.gather_live(client.api, client.namespace)
     claims = [msgspec.convert(claim, StorageObject) for claim in state.claims.values()]
     return Facts(client.namespace, claims, workloads=state.workloads)

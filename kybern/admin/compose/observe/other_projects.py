@@ -7,6 +7,7 @@ see all of its users, so projects that share a volume share a namespace.
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -14,16 +15,17 @@ import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient
+from kybern.admin.compose.cluster.parents import command_for
 from kybern.admin.compose.cluster.state import State, records_of
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.service import anonymous, networks
 from kybern.admin.compose.convert.storage import local_docker
+from kybern.admin.compose.draft.options import Consent
 from kybern.admin.compose.images.docker_builds import has_docker
+from kybern.admin.compose.mounted import COPY_PREFIX, Parent
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.observe.claim_sources import Copy, docker_is_silent, new_claims
 from kybern.admin.compose.ownership import RECORD, ROLE, Document
-from kybern.admin.compose.plan.guards import parent_conflicts
-from kybern.admin.compose.plan.guards.claim_changes import Consent
 from kybern.admin.compose.policy import Policy
 from kybern.api.errors import Reason, StatusError
 from kybern.client.interface import PatchType
@@ -71,9 +73,7 @@ async def obstacles(
         weight = Weight.BLOCKS if policy.shares_by_name and not state.workloads else Weight.DIFFERENCE
         about_volumes += [_awaited(c, converted, weight) for c in sorted(missing) if (CLAIM, c) in converted.external]
     if not (state.workloads or state.claims or (state.saved or state.record).parent) and new_claims(converted, ()):
-        about_volumes += parent_conflicts.lookalikes(
-            await _listed(client, "ConfigMap", labels=_RECORDS) or (), converted
-        )
+        about_volumes += lookalikes(await _listed(client, "ConfigMap", labels=_RECORDS) or (), converted)
     return [*about_volumes, *about_networks, *uncopied]
 
 
@@ -247,3 +247,19 @@ async def networks_to_join(client: ProjectClient, converted: ConvertedProject) -
         return []
     namespace, may_join = await _namespace(client)
     return _missing_labels(converted, namespace) if may_join else []
+
+
+def lookalikes(records: Iterable[Document], converted: ConvertedProject) -> Iterator[Note]:
+    """For a new project, name one that has the same services and volumes, since it may be the old name."""
+    claims = {claim for claim in new_claims(converted, ()) if not claim.startswith(COPY_PREFIX)}
+    for project, namespace, record in sorted(records_of(records), key=lambda each: each[2].parent is None):
+        is_alike = record.last_images.keys() >= converted.services - converted.inactive - converted.left_out
+        has_data = claims & record.claims - {*record.deleted}
+        if is_alike and has_data and namespace != converted.namespace and not record.original:
+            old, own = shlex.quote(str(Parent(project, namespace))), command_for(converted.project, converted.namespace)
+            text = (
+                f"it starts without the data of {old}, which has the same services. If that is its old name: "
+                f"`{own} down --volumes --all-data; {own} up -d --rename-from {old}`. --copy-from makes a staging copy"
+            )
+            yield Note("", "volumes", text, Weight.DATA, inherited=True)
+            return

@@ -2,44 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from dataclasses import dataclass, field
 
 import msgspec
 
-from kybern.admin.compose.cluster.objects import CLAIM, containers_of, images_of, references, services_of
-from kybern.admin.compose.cluster.revisions import Revision
+from kybern.admin.compose.cluster.objects import CLAIM, services_of
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
-from kybern.admin.compose.convert.storage.copies import without_attributes
 from kybern.admin.compose.draft.draft import Draft
-from kybern.admin.compose.images import pinning
 from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.plan.guards.claim_changes import written_folders
+from kybern.admin.compose.releases.versions import (
+    code_of,
+    versions_of,
+)
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups import volume_backups
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PROVISIONER, STORAGE_PROVISIONER
 from kybern.claims.users import users_in
 from kybern.config.rules.volume_backup import NEVER
-
-_CODE_SUFFIXES = (
-    ".php",
-    ".py",
-    ".rb",
-    ".js",
-    ".mjs",
-    ".cjs",
-    ".ts",
-    ".pl",
-    ".lua",
-    ".sh",
-    ".sql",
-    ".jar",
-    ".war",
-    ".dll",
-)
 
 
 @dataclass
@@ -98,40 +82,6 @@ def _why_left_out(claim: StorageObject, converted: ConvertedProject) -> str:
     return ""
 
 
-def versions_of(workloads: Iterable[Document]) -> dict[str, str]:
-    """By service, its image, with the digest of one that the user has pushed."""
-    workloads = list(workloads)
-    pushed = pinning.annotated_digests(workloads)
-    images = images_of(workloads)
-    return {service: f"{image}@{pushed[image]}" if image in pushed else image for service, image in images.items()}
-
-
-def code_of(workloads: Iterable[Document]) -> dict[str, frozenset[str]]:
-    """By service, the copies of mounted files that hold code. Their names change with their contents."""
-    code = {}
-    for workload in workloads:
-        volumes = {volume["name"]: volume for volume in workload["spec"]["template"]["spec"].get("volumes", ())}
-        for container in containers_of(workload):
-            mounted = (volumes.get(mount["name"], {}) for mount in container.get("volumeMounts", ()))
-            names = (name for volume in mounted if _may_hold_code(volume) for _, name in references(volume))
-            code[container["name"]] = frozenset(without_attributes(n) for n in names if n.startswith(COPY_PREFIX))
-    return code
-
-
-def _may_hold_code(volume: Document) -> bool:
-    """A copy that is too large for a ConfigMap does not list its files, and is rarely mere configuration."""
-    items = (volume.get("configMap") or volume.get("secret") or {}).get("items", ())
-    is_program = (item["path"].endswith(_CODE_SUFFIXES) or item.get("mode", 0) & 0o111 for item in items)
-    return "persistentVolumeClaim" in volume or any(is_program)
-
-
-def releases_of(workloads: Iterable[Document]) -> dict[str, tuple[str, frozenset[str]]]:
-    """By service, its image and its mounted code. New code migrates data as a new image does, so both are updates."""
-    workloads = list(workloads)
-    code = code_of(workloads)
-    return {service: (version, code[service]) for service, version in versions_of(workloads).items()}
-
-
 def updated_services(draft: Draft, converted: ConvertedProject) -> set[str]:
     """The services that get another image or other code than they have, or last had."""
     state, exact = draft.state, draft.pins.exact
@@ -167,12 +117,6 @@ def updated_services(draft: Draft, converted: ConvertedProject) -> set[str]:
 def _identity(image: str) -> str:
     """A built image is named after its service, so only its digest says whether it is the same."""
     return image.partition("@")[2] if image.startswith("localhost/") and "@" in image else image
-
-
-def other_images(workloads: Iterable[Document], revision: Revision) -> set[str]:
-    """The services of these workloads whose images or code are not those of a revision."""
-    earlier = releases_of(revision.documents)
-    return {service for service, release in releases_of(workloads).items() if earlier.get(service) != release}
 
 
 def newcomers(draft: Draft, converted: ConvertedProject) -> dict[str, str]:

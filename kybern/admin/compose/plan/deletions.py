@@ -26,11 +26,10 @@ from kybern.admin.compose.convert.storage import claim_names, every_node
 from kybern.admin.compose.convert.storage.volumes import external_objects
 from kybern.admin.compose.load.project import Project
 from kybern.admin.compose.mounted import FOLDER_PREFIX, Mounted, Record
-from kybern.admin.compose.observe import folder_changes
+from kybern.admin.compose.observe import added_by_hand, folder_changes
 from kybern.admin.compose.ownership import COPY, Document, role_of
-from kybern.admin.compose.plan.data_at_risk import versions_of
-from kybern.admin.compose.plan.guards import protections
 from kybern.admin.compose.policy import OLDER, Policy
+from kybern.admin.compose.releases.versions import versions_of
 from kybern.admin.reporting import warning
 from kybern.api.helpers.claims_at_stake import describe_claim
 from kybern.api.helpers.volume_binding import StorageObject
@@ -144,7 +143,7 @@ def _protected(
     """The Ingresses that stay because the next apply would create them unprotected, and what to say."""
     kept, remarks = [], list[str]()
     for name, document in owned.items():
-        if not (added := protections.added_to(document, project)):
+        if not (added := added_by_hand.added_to(document, project)):
             continue
         if removes:
             remarks.append(warning(f"the next apply creates {format_name(name)} without {added}"))

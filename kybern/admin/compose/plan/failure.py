@@ -8,7 +8,8 @@ from kybern.admin.compose.cluster.history import History
 from kybern.admin.compose.cluster.objects import images_of
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.observe.observation import Goal
-from kybern.admin.compose.plan.data_at_risk import other_images, within_reach
+from kybern.admin.compose.plan.data_at_risk import within_reach
+from kybern.admin.compose.releases.versions import other_images
 from kybern.api.types import Pod
 from kybern.formatting import several
 

@@ -23,11 +23,11 @@ from kybern.admin.compose.execute.base import Operation, Tell
 from kybern.admin.compose.execute.objects import Apply, AwaitGone, Delete, Mark
 from kybern.admin.compose.execute.pods import AwaitHealthy, ReleaseStuckPods, Start
 from kybern.admin.compose.images import pinning
+from kybern.admin.compose.observe import added_by_hand
 from kybern.admin.compose.observe.dry_runs import Action, Step
 from kybern.admin.compose.observe.observation import Goal, Observed
 from kybern.admin.compose.ownership import COPY, ROLE, Document
 from kybern.admin.compose.plan import failed_requests, lifecycle
-from kybern.admin.compose.plan.guards import protections
 from kybern.admin.compose.plan.guards.demands import Demands
 from kybern.admin.reporting import Detail, Notice, Unchanged, warning
 from kybern.admin.writers import is_stopped, replicas_before
@@ -97,7 +97,7 @@ def _goes_first(name: ObjectName, state: State) -> bool:
     """A service's old pods must be gone before new ones use their volumes and ports."""
     if name[0] == "Ingress":
         # A restricted one goes last, or an open one for a shorter path would get its requests meanwhile.
-        return not is_guarded(state.owned[name]) and not protections.added_to(state.owned[name], state.project)
+        return not is_guarded(state.owned[name]) and not added_by_hand.added_to(state.owned[name], state.project)
     return name[0] in (CRON_JOB, *WORKLOADS, "Service")
 
 

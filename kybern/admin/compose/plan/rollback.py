@@ -19,12 +19,12 @@ from kybern.admin.compose.execute.records import NoteBackups, Return, SetPhase, 
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.observe.observation import Goal, Observed
 from kybern.admin.compose.plan import lifecycle, rollback_point
-from kybern.admin.compose.plan.data_at_risk import other_images, releases_of, versions_of
 from kybern.admin.compose.plan.guards.demands import check_goal
 from kybern.admin.compose.plan.objects import change_objects, last_wait, remove_unused_copies
 from kybern.admin.compose.plan.sequence import Operations
 from kybern.admin.compose.plan.untouched import Proof
 from kybern.admin.compose.plan.up import copy_data, image_changes, record_of
+from kybern.admin.compose.releases.versions import other_images, releases_of, versions_of
 from kybern.admin.reporting import warning
 from kybern.admin.writers import is_stopped
 from kybern.api.helpers.backups.volume_backups import Backup

@@ -20,8 +20,9 @@ from kybern.admin.compose.execute.records import KeepWayBack, NoteBackups
 from kybern.admin.compose.images import registry_images
 from kybern.admin.compose.images.registry_images import Pins
 from kybern.admin.compose.observe.observation import Goal
-from kybern.admin.compose.plan.data_at_risk import other_images, releases_of, within_reach
+from kybern.admin.compose.plan.data_at_risk import within_reach
 from kybern.admin.compose.plan.sequence import Operations
+from kybern.admin.compose.releases.versions import other_images, releases_of
 from kybern.admin.reporting import warning
 from kybern.formatting import several
 

@@ -19,7 +19,8 @@ from kybern.admin.compose.execute.pods import RequireStopped
 from kybern.admin.compose.observe.observation import Goal
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.plan import lifecycle
-from kybern.admin.compose.plan.data_at_risk import code_of, other_images, versions_of, within_reach, written_claims
+from kybern.admin.compose.plan.data_at_risk import within_reach, written_claims
+from kybern.admin.compose.releases.versions import code_of, other_images, versions_of
 from kybern.api.types import Pod
 
 

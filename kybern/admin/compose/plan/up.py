@@ -27,10 +27,11 @@ from kybern.admin.compose.observe import claim_sources
 from kybern.admin.compose.observe.observation import Goal, Observed
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.plan import rename_or_copy, rollback_point, untouched
-from kybern.admin.compose.plan.data_at_risk import newcomers, updated_services, versions_of
+from kybern.admin.compose.plan.data_at_risk import newcomers, updated_services
 from kybern.admin.compose.plan.guards.demands import Demands, check_goal
 from kybern.admin.compose.plan.objects import change_objects, last_wait, remove_unused_copies
 from kybern.admin.compose.plan.sequence import Operations
+from kybern.admin.compose.releases.versions import versions_of
 
 
 def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Sequence[str] = ()) -> Plan:

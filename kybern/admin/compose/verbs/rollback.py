@@ -14,12 +14,12 @@ from kybern.admin.compose.cluster.rollout import RolloutError
 from kybern.admin.compose.cluster.state import State, read_state
 from kybern.admin.compose.draft import container_data
 from kybern.admin.compose.draft.options import ApplyOptions
-from kybern.admin.compose.execute import data_backups
 from kybern.admin.compose.execute.fingerprints import DataChangedError, read_fingerprints
 from kybern.admin.compose.execute.session import Session
 from kybern.admin.compose.images import pinning, registry_images
 from kybern.admin.compose.images.inspection import Inspector
 from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.observe import rollback_backups
 from kybern.admin.compose.observe.observation import Goal, has_recovered, observe
 from kybern.admin.compose.plan import failure, untouched
 from kybern.admin.compose.plan.guards import openings, restrictions
@@ -60,8 +60,8 @@ async def roll_back(session: Session, options: ApplyOptions, proof: untouched.Pr
         check_goal(goal, seen)
         if not options.dry_run:
             await _pull_images(inspector, goal)
-        backups = await data_backups.find(client, target.entry.backups.claims, session.line)
-        await data_backups.check_others(client, backups, session.line)
+        backups = await rollback_backups.find(client, target.entry.backups.claims, session.line)
+        await rollback_backups.check_others(client, backups, session.line)
     plan = plan_rollback(goal, seen, target, backups, session.next_number(state), proof)
     session.notes(plan.notes)
     await session.execute(plan, state)

@@ -10,8 +10,8 @@ import msgspec
 
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.draft.options import Consent
 from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.plan.guards.claim_changes import Consent
 from kybern.admin.compose.policy import COMPOSE, OLDER
 from kybern.admin.compose.verbs.lifecycle import Lifecycle
 from kybern.admin.compose.verbs.up import Applier, ApplyOptions

@@ -135,6 +135,7 @@ def in_place(seed, on_removal, engine=None):
         "kybern.admin.waiting.POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
         "kybern.admin.compose.images.inspection.Inspector.inspect": _inspect,
         "kybern.admin.compose.observe.claim_sources.has_docker": lambda: True,
+        "kybern.admin.compose.execute.claim_import.has_docker": lambda: True,
         "kybern.admin.compose.verbs.up.commit_of": lambda _: "",
         "kybern.admin.compose.convert.storage.local_docker.containers": list,
         "kybern.admin.compose.convert.storage.local_docker.volume_names": lambda: {docker.VOLUME},

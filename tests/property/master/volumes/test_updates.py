@@ -10,7 +10,7 @@ from kybern.admin.compose.cluster.lock import read_journal
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.plan.guards.claim_changes import Consent
+from kybern.admin.compose.draft.options import Consent
 from kybern.admin.compose.verbs import move_out_command, run_command
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.admin.compose.verbs.up import Applier, ApplyOptions

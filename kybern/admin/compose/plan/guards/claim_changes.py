@@ -15,26 +15,15 @@ from kybern.admin.compose.cluster.objects import CRON_JOB, WORKLOADS, ObjectName
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.service import anonymous
 from kybern.admin.compose.convert.storage.model import DockerVolume
+from kybern.admin.compose.draft.options import Consent
 from kybern.admin.compose.mounted import COPY_PREFIX, Kind, Location, Mounted, locations_of
 from kybern.admin.compose.notes import Note, Weight
-from kybern.admin.compose.observe.claim_sources import Copy, new_claims
+from kybern.admin.compose.observe.claim_sources import Copy, new_claims, users_after
 from kybern.admin.compose.ownership import Document, is_labelled
 from kybern.claims import whereabouts
-from kybern.claims.users import User, pods_of, users_in
+from kybern.claims.users import User, pods_of
 from kybern.claims.whereabouts import Facts, Place, locate
 from kybern.formatting import kubectl
-
-
-@dataclass(frozen=True)
-class Consent:
-    """What the user's options allow. Each set has names of claims."""
-
-    leave_behind: Collection[str] = ()
-    share: Collection[str] = ()
-    copy_again: Collection[str] = ()
-    # --force-conflicts lets a mount of a folder leave its data.
-    force: bool = False
-    no_data: bool = False
 
 
 @dataclass(frozen=True)
@@ -77,15 +66,6 @@ class _Change:
         return [user for user in self.after if user.container == service and user.claim not in had]
 
 
-def changes_mounts(converted: ConvertedProject, present: Sequence[Document]) -> bool:
-    """Whether the mounts of claims differ from those of the `present` workloads. If not, nobody else matters."""
-
-    def mounts(users: Sequence[User]) -> set[tuple[object, ...]]:
-        return {(user.claim, user.name, user.container, user.path, user.writes, user.pods) for user in users}
-
-    return mounts(users_in(present, new_claims(converted, ()))) != mounts(_users_after(converted))
-
-
 def judge(
     converted: ConvertedProject,
     mounted: Mounted,
@@ -100,7 +80,7 @@ def judge(
     facts = replace(facts, sources=sources)
     own = (user for users in facts.users.values() for user in users if user.project == converted.project)
     before = [user for user in own if user.kind != "Pod" and not user.claim.startswith(COPY_PREFIX)]
-    after = [user for user in _users_after(converted) if not user.claim.startswith(COPY_PREFIX)]
+    after = [user for user in users_after(converted) if not user.claim.startswith(COPY_PREFIX)]
     change = _Change(converted, mounted, facts, consent, removed, before, after)
     moves = list(_moved_folders(change))
     notes = [note for _, note in moves]
@@ -122,10 +102,6 @@ def judge(
         elif change.is_applied(other) and not goes_on and (other.kind, other.name) not in removed:
             stop_first.add((other.kind, other.name))
     return Verdict(list(dict.fromkeys(notes)), sorted(stop_first), sorted(awaited))
-
-
-def _users_after(converted: ConvertedProject) -> list[User]:
-    return users_in([workload.document for workload in converted.workloads], new_claims(converted, ()))
 
 
 def _note(service: str, text: str, way_out: str, *, allowed: bool) -> Note:

@@ -9,6 +9,7 @@ from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import WORKLOADS, ObjectName, name_of, services_of
 from kybern.admin.compose.draft import renames
 from kybern.admin.compose.notes import Note, require_no_blockers
+from kybern.admin.compose.observe.added_by_hand import Protection
 from kybern.admin.compose.observe.dry_runs import Action, Step
 from kybern.admin.compose.observe.observation import Goal, Observed
 from kybern.admin.compose.plan.guards import (
@@ -21,7 +22,6 @@ from kybern.admin.compose.plan.guards import (
     renewal,
     restrictions,
 )
-from kybern.admin.compose.plan.guards.protections import Protection
 from kybern.admin.reachability import Gain
 from kybern.claims.users import has_ended
 

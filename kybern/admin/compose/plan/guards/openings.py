@@ -21,8 +21,8 @@ from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.https.ingresses import backend_of, place_of, with_maintenance_of
 from kybern.admin.compose.draft import keeping
 from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.observe.added_by_hand import Protection, added_to
 from kybern.admin.compose.ownership import Document
-from kybern.admin.compose.plan.guards.protections import Protection, added_to
 from kybern.admin.reachability import Door, Gain, Guard, address_of, find_gains
 from kybern.api.helpers.docker_network import LOCALHOST
 from kybern.api.helpers.ingress_annotations import in_maintenance

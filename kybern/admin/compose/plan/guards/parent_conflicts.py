@@ -6,15 +6,14 @@ import shlex
 from collections.abc import Collection, Iterable, Iterator
 
 from kybern.admin.compose.cluster.objects import POLICY, format_name, name_of
-from kybern.admin.compose.cluster.parents import Inheritance, command_for
-from kybern.admin.compose.cluster.state import State, records_of
+from kybern.admin.compose.cluster.parents import Inheritance
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.service import anonymous
-from kybern.admin.compose.mounted import COPY_PREFIX, Parent
+from kybern.admin.compose.draft.options import Consent
+from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.notes import Note, Weight
-from kybern.admin.compose.observe.claim_sources import new_claims
 from kybern.admin.compose.ownership import Document
-from kybern.admin.compose.plan.guards.claim_changes import Consent
 from kybern.api.types.network import SOURCE_RANGES
 from kybern.backups.per_node_volumes import FOLDER
 from kybern.claims.folders import folders_in
@@ -105,19 +104,3 @@ def _left_behind(
             text = f"{several(new)} would start empty, and no service would get the data in {claim}"
             way_out = f"If this is a rename, add --rename OLD=NEW; --leave-behind {claim} continues without it"
             yield Note("", "volumes", f"{text}. {way_out}", Weight.BLOCKS)
-
-
-def lookalikes(records: Iterable[Document], converted: ConvertedProject) -> Iterator[Note]:
-    """For a new project, name one that has the same services and volumes, since it may be the old name."""
-    claims = {claim for claim in new_claims(converted, ()) if not claim.startswith(COPY_PREFIX)}
-    for project, namespace, record in sorted(records_of(records), key=lambda each: each[2].parent is None):
-        is_alike = record.last_images.keys() >= converted.services - converted.inactive - converted.left_out
-        has_data = claims & record.claims - {*record.deleted}
-        if is_alike and has_data and namespace != converted.namespace and not record.original:
-            old, own = shlex.quote(str(Parent(project, namespace))), command_for(converted.project, converted.namespace)
-            text = (
-                f"it starts without the data of {old}, which has the same services. If that is its old name: "
-                f"`{own} down --volumes --all-data; {own} up -d --rename-from {old}`. --copy-from makes a staging copy"
-            )
-            yield Note("", "volumes", text, Weight.DATA, inherited=True)
-            return

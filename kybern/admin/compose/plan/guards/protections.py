@@ -6,38 +6,17 @@ An Ingress is named after its host and path, so an edit of either replaces it wi
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
-from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, format_name, name_of
+from kybern.admin.compose.cluster.objects import ObjectName, format_name, name_of
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.https.ingresses import as_entry, backend_of, place_of, restrictions_in
-from kybern.admin.compose.draft import keeping
 from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.observe.added_by_hand import Protection, added_to
 from kybern.admin.compose.ownership import Document
-from kybern.api.helpers.ingress_annotations import AUTH_REDIRECTS, NGINX, RATE_LIMIT, options_of
 from kybern.api.helpers.ingress_order import wildcard_of
 from kybern.formatting import kubectl
-
-# What is passed on must not belong to the project's field manager, whose next apply would remove it.
-_MANAGER = "kybern-added-by-hand"
-# The annotations that limit clients or tune a restriction, and keep nobody out by themselves.
-_LIMITS = (RATE_LIMIT, AUTH_REDIRECTS, f"{NGINX}limit-", f"{NGINX}satisfy", f"{NGINX}force-ssl-redirect")
-
-
-@dataclass(frozen=True)
-class Protection:
-    """The restricting annotations and the entries of `spec.tls` that an Ingress does not have from the file."""
-
-    annotations: Mapping[str, str] = field(default_factory=dict)
-    tls: Sequence[Document] = ()
-
-    def __bool__(self) -> bool:
-        return bool(self.annotations or self.tls)
-
-    def __str__(self) -> str:
-        names = sorted(key.removeprefix(NGINX) for key in self.annotations)
-        return ", ".join([*names, *(f"the certificate {entry.get('secretName', '')}".strip() for entry in self.tls)])
 
 
 @dataclass(frozen=True)
@@ -47,20 +26,6 @@ class _Route:
     path: str
     service: str
     protection: Protection
-
-
-def added_to(stored: Document, project: str) -> Protection:
-    """What others have added to one of the project's objects; nothing unless it is an Ingress. Pure."""
-    if stored["kind"] != "Ingress":
-        return Protection()
-    own = keeping.as_applied(stored, project)
-    applied = own["metadata"].get("annotations", {})
-    annotations = {
-        key: value
-        for key, value in stored["metadata"].get("annotations", {}).items()
-        if key not in applied and (key.startswith(_LIMITS) or options_of({key: value}).guarded)
-    }
-    return Protection(annotations, () if "tls" in own.get("spec", ()) else stored["spec"].get("tls", ()))
 
 
 def plan(
@@ -152,15 +117,3 @@ def _has_twin(old: _Route, staying: Sequence[_Route]) -> bool:
     """Whether another host leads to the same place with the same restrictions, as after an interrupted apply."""
     wanted = (old.service, old.path, old.protection.annotations)
     return any((route.service, route.path, route.protection.annotations) == wanted for route in staying)
-
-
-async def create(client: ProjectClient, ingress: Document, protection: Protection) -> None:
-    """Create an Ingress that has a protection from its first moment. Raises StatusError."""
-    metadata, tls = ingress["metadata"], {"tls": protection.tls} if protection.tls else {}
-    annotations = {**metadata["annotations"], **protection.annotations}
-    whole = {**ingress, "metadata": {**metadata, "annotations": annotations}, "spec": {**ingress["spec"], **tls}}
-    await client.apply(whole, force=False, manager=_MANAGER)
-    await client.apply(ingress, force=False)
-    # This leaves the file's fields to the project alone, or their next edit would be a conflict.
-    added = {**ingress, "metadata": {"name": metadata["name"], "annotations": protection.annotations}, "spec": tls}
-    await client.apply(added, force=False, manager=_MANAGER)

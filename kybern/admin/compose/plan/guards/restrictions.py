@@ -29,9 +29,9 @@ from kybern.admin.compose.convert.https.routes import REDIRECT, RESTRICTIONS, ST
 from kybern.admin.compose.convert.https.site_keys import FIELD
 from kybern.admin.compose.draft import keeping
 from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.observe import added_by_hand
+from kybern.admin.compose.observe.added_by_hand import Protection
 from kybern.admin.compose.ownership import Document, field_manager
-from kybern.admin.compose.plan.guards import protections
-from kybern.admin.compose.plan.guards.protections import Protection
 from kybern.api.helpers.ingress_annotations import NGINX
 from kybern.api.helpers.ingress_order import wildcard_of
 from kybern.formatting import kubectl
@@ -81,7 +81,7 @@ def _rule(ingress: Document, by_hand: Protection, renamed: Mapping[str, str]) ->
 
 
 def _added(state: State) -> dict[ObjectName, Protection]:
-    return {name: protections.added_to(stored, state.project) for name, stored in state.owned.items()}
+    return {name: added_by_hand.added_to(stored, state.project) for name, stored in state.owned.items()}
 
 
 def _present(state: State, renamed: Mapping[str, str]) -> list[_Rule]:

@@ -21,6 +21,7 @@ from kybern.admin.compose.convert.conversion import convert
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.convert.storage import local_files
 from kybern.admin.compose.draft import renames
+from kybern.admin.compose.draft.options import Consent
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.load.project import LoadOptions, Project, load
 from kybern.admin.compose.mounted import Entry, Kind, Location, Record
@@ -28,7 +29,7 @@ from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.observe.claim_sources import Copy, record_after
 from kybern.admin.compose.observe.leftovers import removals
 from kybern.admin.compose.plan.deletions import Deletion, plan_deletion
-from kybern.admin.compose.plan.guards.claim_changes import Consent, Verdict, judge
+from kybern.admin.compose.plan.guards.claim_changes import Verdict, judge
 from kybern.api.helpers.backups.volume_trash import Item
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.claims.users import WORKLOAD_KINDS, users_in

@@ -14,6 +14,7 @@ import pytest
 from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, name_of
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.storage import local_files
+from kybern.admin.compose.execute import folder_sync
 from kybern.admin.compose.observe import folder_changes
 from kybern.api.errors import Reason, StatusError
 from kybern.formats.small_folders import opened
@@ -56,7 +57,7 @@ class Cluster:
         converted = project(self.local.parent, "./inbox:/inbox", mounted=state.mounted(), chosen=chosen)
         updates, notes = await folder_changes.plan_updates(client, converted, state, with_data=with_data)
         for update in updates:
-            await folder_changes.carry_out(client, update, print)
+            await folder_sync.send_changes(client, update, print)
         self.claims = claims(converted)
         return "\n".join(note.text for note in notes)
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kybern.admin.compose.convert.storage.mac_owners import HandedOverArchive, Handover, is_from_a_mac
-from kybern.admin.compose.execute import handover
+from kybern.admin.compose.execute import claim_import, folder_sync, handover
 from kybern.admin.compose.images import inspection
 from kybern.admin.compose.observe import claim_sources, folder_changes
 from kybern.admin.volumes import archives
@@ -96,14 +96,14 @@ async def test_an_empty_folder_and_its_later_files_go_to_the_services_user(tmp_p
     monkeypatch.setattr(archives, "find_tar", lambda: ("/bin/tar", False))
     monkeypatch.setattr(handover, "is_from_a_mac", lambda _: is_mac)
     monkeypatch.setattr(inspection, "user_of", user_of)
-    monkeypatch.setattr(claim_sources, "VolumeRequests", lambda *_, **__: cluster)
+    monkeypatch.setattr(claim_import, "VolumeRequests", lambda *_, **__: cluster)
     (folder := tmp_path / "data").mkdir()
     project, said = converted(tmp_path, "services: {app: {image: a, volumes: ['./data:/data']}}"), list[str]()
-    await claim_sources.fill(cluster, project, claim_sources.Copy("folder-data", folder, 0), print, said.append)
+    await claim_import.fill(cluster, project, claim_sources.Copy("folder-data", folder, 0), print, said.append)
     assert ["no node tells" in line for line in said] == [True] * (user is None)
     (folder / "new").write_text("1")
     changes = {"new": (folder_changes.Version("digest"), "")}
-    await folder_changes.carry_out(
+    await folder_sync.send_changes(
         cluster, folder_changes.Update("folder-data", folder, folder_changes.Sent("", {}), changes, project), print
     )
     assert cluster.owners == dict.fromkeys((".", "new"), owner or os.getuid())

@@ -14,7 +14,7 @@ from kybern.admin.compose.cluster.state import State, record_object
 from kybern.admin.compose.convert.conversion import convert
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.draft.draft import Draft
-from kybern.admin.compose.draft.options import ApplyOptions
+from kybern.admin.compose.draft.options import ApplyOptions, Consent
 from kybern.admin.compose.draft.partial_apply import Scope
 from kybern.admin.compose.execute.base import Tell
 from kybern.admin.compose.execute.data import BackUp
@@ -28,7 +28,6 @@ from kybern.admin.compose.observe.dry_runs import Action, Step, is_part
 from kybern.admin.compose.observe.observation import Goal, Observed
 from kybern.admin.compose.plan import deletions, failure, untouched
 from kybern.admin.compose.plan.down import DownOptions, plan_down, plan_removal
-from kybern.admin.compose.plan.guards.claim_changes import Consent
 from kybern.admin.compose.plan.lifecycle import plan_restart
 from kybern.admin.compose.plan.up import plan_up
 from kybern.admin.compose.policy import COMPOSE

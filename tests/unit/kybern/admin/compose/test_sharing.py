@@ -12,9 +12,10 @@ import pytest
 from kybern.admin.compose import policy
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.draft.options import Consent
 from kybern.admin.compose.mounted import Mounted, locations_of
 from kybern.admin.compose.notes import Weight
-from kybern.admin.compose.plan.guards.claim_changes import Consent, judge
+from kybern.admin.compose.plan.guards.claim_changes import judge
 from kybern.claims.whereabouts import Facts
 from tests.unit.kybern.admin.compose.converted import converted, of_kind, texts
 

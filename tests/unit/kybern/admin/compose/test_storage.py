@@ -19,11 +19,12 @@ from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.convert.storage import local_files
 from kybern.admin.compose.convert.storage.local_files import Tree
 from kybern.admin.compose.draft.container_data import protect
+from kybern.admin.compose.draft.options import Consent
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.mounted import Kind, Location, Mounted, Record, locations_of
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.observe.claim_sources import plan_copies, volumes_left_behind
-from kybern.admin.compose.plan.guards.claim_changes import Consent, judge
+from kybern.admin.compose.plan.guards.claim_changes import judge
 from kybern.api.helpers.volume_binding import SAME_NODE_AS, StorageObject
 from kybern.claims.whereabouts import Facts
 from tests.unit.kybern.admin.compose.converted import converted, service

@@ -1,0 +1,42 @@
+"""Reads the passwords, address lists, rate limits and certificates that others have added to an Ingress. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from kybern.admin.compose.draft import keeping
+from kybern.admin.compose.ownership import Document
+from kybern.api.helpers.ingress_annotations import AUTH_REDIRECTS, NGINX, RATE_LIMIT, options_of
+
+# The annotations that limit clients or tune a restriction, and keep nobody out by themselves.
+_LIMITS = (RATE_LIMIT, AUTH_REDIRECTS, f"{NGINX}limit-", f"{NGINX}satisfy", f"{NGINX}force-ssl-redirect")
+
+
+@dataclass(frozen=True)
+class Protection:
+    """The restricting annotations and the entries of `spec.tls` that an Ingress does not have from the file."""
+
+    annotations: Mapping[str, str] = field(default_factory=dict)
+    tls: Sequence[Document] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.annotations or self.tls)
+
+    def __str__(self) -> str:
+        names = sorted(key.removeprefix(NGINX) for key in self.annotations)
+        return ", ".join([*names, *(f"the certificate {entry.get('secretName', '')}".strip() for entry in self.tls)])
+
+
+def added_to(stored: Document, project: str) -> Protection:
+    """What others have added to one of the project's objects; nothing unless it is an Ingress. Pure."""
+    if stored["kind"] != "Ingress":
+        return Protection()
+    own = keeping.as_applied(stored, project)
+    applied = own["metadata"].get("annotations", {})
+    annotations = {
+        key: value
+        for key, value in stored["metadata"].get("annotations", {}).items()
+        if key not in applied and (key.startswith(_LIMITS) or options_of({key: value}).guarded)
+    }
+    return Protection(annotations, () if "tls" in own.get("spec", ()) else stored["spec"].get("tls", ()))

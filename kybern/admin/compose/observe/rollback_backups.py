@@ -1,0 +1,56 @@
+"""Finds the backups that a rollback with the data restores, and says who loses writes by that."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from datetime import UTC, datetime
+
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.reporting import Report, warning
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.backups import consistency
+from kybern.claims import gathering
+from kybern.claims.whereabouts import locate
+from kybern.errors import UserError
+from kybern.formatting import ago, several
+
+
+async def find(client: ProjectClient, noted: Mapping[str, str], report: Report) -> dict[str, Backup]:
+    """By claim, the noted backups as the repository has them. It says what their restore gives up.
+
+    Raises:
+        UserError, StatusError: when one is gone, or the repository cannot be read.
+    """
+    listed = await VolumeRequests(client.api, client.namespace, lambda _: None).backups()
+    # A tenant can write the history, and an administrator sees the backups of an earlier namespace too.
+    by_id = {(backup.claim, backup.id): backup for backup in listed if not backup.earlier}
+    if lost := [f"{each[:8]} of {claim}" for claim, each in noted.items() if (claim, each) not in by_id]:
+        hint = f"`kybern backup volume list -n {client.namespace}` shows the others"
+        raise UserError(
+            f"nothing was changed, because the backup from before the update is gone: {several(lost)}", hint
+        )
+    chosen = {claim: by_id[claim, each] for claim, each in sorted(noted.items())}
+    for claim, backup in chosen.items():
+        when = f"{backup.time.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC ({ago(backup.time, datetime.now(UTC))} ago)"
+        report(f"volume {claim} is restored to the backup {backup.short_id}: what was written after {when} is lost")
+    for text in consistency.restore_warnings(list(chosen.values()), listed):
+        report(warning(f"{text}"))
+    return chosen
+
+
+async def check_others(client: ProjectClient, claims: Collection[str], report: Report) -> None:
+    """Name those outside the project who would lose writes in a restore.
+
+    Raises:
+        UserError, StatusError: when a pod would make the restore fail, which it would do only after the stop.
+    """
+    facts = stopping.without(await gathering.gather_live(client.api, client.namespace), await stopping.one_offs(client))
+    for claim in sorted(claims):
+        users = locate(facts, claim).users
+        if pods := [user.name for user in users if user.kind == "Pod" and not user.leaving]:
+            problem = f"nothing was changed, because the pod {pods[0]} uses the volume {claim}"
+            raise UserError(problem, "delete it first; nothing would create it again after the restore")
+        if others := sorted({str(user) for user in users if user.writes and user.project != client.project}):
+            report(warning(f"what {several(others)} has written to the volume {claim} is lost too"))

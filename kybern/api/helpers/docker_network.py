@@ -20,6 +20,9 @@ STABLE_ADDRESSES: Final = "kybern.io/stable-addresses"
 ALL_PORTS: Final = "kybern.io/all-ports"
 # On a Service: its ports also answer on 127.0.0.1 of each node.
 LOCALHOST: Final = "kybern.io/localhost"
+# On a Service: groups of TCP ports, as in `8080=3000`, on which the releases of one program listen. A pod that does
+# not declare a port of a group gets its connections on another port of that group, which it does declare.
+MOVED_PORTS: Final = "kybern.io/moved-ports"
 # On a NetworkPolicy: it also admits all nodes, and so their Ingress proxies.
 ADMIT_NODES: Final = "kybern.io/admit-nodes"
 # A label of a Service, which its slices inherit: the Ingress proxy disregards `publishNotReadyAddresses`, and holds
@@ -55,3 +58,10 @@ def names_in(source: Object, annotation: str) -> list[str]:
     """The first `MAX_NAMES` names of an annotation that lists them with commas."""
     text = source.metadata.annotations.get(annotation, "")[: MAX_NAMES * _MAX_NAME_LENGTH]
     return [name for name in text.lower().split(",", MAX_NAMES)[:MAX_NAMES] if name]
+
+
+def moved_ports(annotation: str) -> list[list[int]]:
+    """Return the groups in a value of `MOVED_PORTS`. Whatever is no number of a port is passed over."""
+    groups = (group.split("=")[:MAX_NAMES] for group in annotation[:_MAX_NAME_LENGTH].split(",")[:MAX_NAMES])
+    numbers = ([int(word) for word in group if word.isascii() and word.isdecimal()] for group in groups)
+    return [group for group in numbers if len(group) > 1]

@@ -9,7 +9,7 @@ from graphlib import CycleError, TopologicalSorter
 from kybern.admin.compose import naming, notes
 from kybern.admin.compose.convert import staging
 from kybern.admin.compose.convert.https import sites
-from kybern.admin.compose.convert.https.ingresses import ports_of
+from kybern.admin.compose.convert.https.ingresses import routes_in
 from kybern.admin.compose.convert.service import (
     addresses,
     backup_hooks,
@@ -157,10 +157,11 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         del pods[name], service_networks[name]
     shared = [*networks.services(service_networks, pods), *networks.policies(service_networks, pods)]
     workloads: dict[str, Workload] = {}
+    backends = routes_in(routes)
     for name in _start_order(conditions):
         if name in pods:
             after = {labels[dependency]: c for dependency, c in conditions[name].items() if dependency in pods}
-            ports = ports_of(routes, labels[name])
+            ports = {route.port for route in backends if route.service == labels[name]}
             behind_ingress.prepare(pods[name], ports)
             is_own_site = bool(ports) and name in builds
             document = workload.build_workload(pods[name], awaited_end=name in ended, is_own_site=is_own_site)

@@ -27,7 +27,7 @@ from kybern.admin.compose.observe import added_by_hand
 from kybern.admin.compose.observe.dry_runs import Action, Step
 from kybern.admin.compose.observe.observation import Goal, Observed
 from kybern.admin.compose.ownership import COPY, ROLE, Document
-from kybern.admin.compose.plan import failed_requests, lifecycle
+from kybern.admin.compose.plan import lifecycle, routes
 from kybern.admin.compose.plan.guards.demands import Demands
 from kybern.admin.reporting import Detail, Notice, Unchanged, warning
 from kybern.admin.writers import is_stopped, replicas_before
@@ -49,14 +49,17 @@ _SUPPORTING = ("Service", POLICY, "ConfigMap", "Secret")
 def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry) -> Iterator[Operation]:
     """Make the objects those of the goal. `previous` is the apply that a rollback will then return to."""
     removals = goal.removals
-    for text in failed_requests.foresee(goal.converted, goal.state, demands.changed_workloads):
+    first = [name for name in removals.outdated if _goes_first(name, goal.state)]
+    ending = {name for kind, name in (*first, *demands.stop_first) if kind in WORKLOADS}
+    switch = routes.plan_switch(goal, demands.changed_workloads, ending)
+    first = [name for name in first if name not in switch.deferred]
+    for text in (*switch.warnings, *routes.foresee_gaps(goal.converted, goal.state, demands.changed_workloads)):
         yield Tell("", warning(text))
     for gain in demands.gains:
         yield Tell("", Notice(f"{gain.way.workload} is now {gain}"), f"{gain.way.workload} would be {gain}")
     yield from lifecycle.forget_move_out(demands.stale_claims)
     for name in removals.unlabelled:
         yield Mark("old pods may still need it", name, "labels", {ROLE: COPY})
-    first = [name for name in removals.outdated if _goes_first(name, goal.state)]
     yield from _remove(dict.fromkeys(first, _OUTDATED) | dict.fromkeys(demands.stop_first, "it releases a volume"))
     for pod in demands.awaited:
         yield AwaitGone("it still writes to a volume", pod)
@@ -65,13 +68,19 @@ def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry
         labels = dict.fromkeys(seen.networks_to_join, "true")
         yield Mark("the file shares a network", ("Namespace", goal.converted.namespace), "labels", labels)
     filled = {(CLAIM, copy.claim) for copy in seen.copies}
-    for document in sorted(goal.converted.shared, key=width):
-        if name_of(document) not in filled:
-            yield from _apply(document, goal, demands, "supporting" if document["kind"] in _SUPPORTING else "")
+    yield from switch.bridges
+    shared = {name_of(each): each for each in sorted(goal.converted.shared, key=width)}
+    for name, document in shared.items():
+        if name not in filled and name not in switch.deferred:
+            yield from _apply(document, goal, demands, "supporting" if name[0] in _SUPPORTING else "")
     # Old policies go only after the new ones have come, because a pod that no policy selects is open.
     yield from _remove({name: _OUTDATED for name in removals.outdated if name[0] == POLICY})
     of_workloads = list(_workloads(goal, demands, previous))
     yield from _summed_up(of_workloads) if goal.options.policy.is_brief else of_workloads
+    if switch.awaited:
+        yield AwaitHealthy("a site is to lead there", switch.awaited, before="its site changes")
+    for name, document in shared.items():
+        yield from _apply(document, goal, demands) if name in switch.deferred else ()
     last = sorted(removals.outdated, key=lambda name: width(goal.state.owned[name]), reverse=True)
     yield from _remove({name: _OUTDATED for name in last if name[0] != POLICY and name not in first})
     if removals.orphans:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from kybern.api.helpers.docker_network import MOVED_PORTS, moved_ports
 from kybern.api.types import Endpoint, EndpointConditions, EndpointPort, Pod, Service, ServicePort
 from kybern.api.types.cluster import ObjectReference
 from kybern.api.types.network import EndpointHints, Hint
@@ -59,19 +60,26 @@ def _families(service: Service) -> frozenset[str]:
 
 def resolve_ports(service: Service, pod: Pod) -> tuple[EndpointPort, ...]:
     """The pod's ports behind the Service's; a named one that the pod does not have is left out."""
+    annotation = service.metadata.annotations.get(MOVED_PORTS)
+    moved = moved_ports(annotation) if annotation else ()
     return tuple(
         EndpointPort(name=port.name, protocol=port.protocol, port=number, app_protocol=port.app_protocol)
         for port in service.spec.ports
-        if (number := _number(port, pod)) is not None
+        if (number := _number(port, pod, moved)) is not None
     )
 
 
-def _number(port: ServicePort, pod: Pod) -> int | None:
+def _number(port: ServicePort, pod: Pod, moved: Sequence[Sequence[int]]) -> int | None:
     if isinstance(port.target_port, str):
         return next(
             (p.container_port for p in _ports(pod) if p.name == port.target_port and p.protocol == port.protocol), None
         )
-    return port.target_port or port.port
+    number = port.target_port or port.port
+    if not moved or port.protocol != "TCP":
+        return number
+    declared = {each.container_port for each in _ports(pod) if each.protocol == "TCP"}
+    candidates = (number, *(other for group in moved if number in group for other in group))
+    return next((each for each in candidates if each in declared), number)
 
 
 def _ports(pod: Pod) -> Iterable[ContainerPort]:

@@ -5,16 +5,54 @@ from __future__ import annotations
 import copy
 import json
 import re
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
 
-from kybern.admin.compose.convert.https.routes import RESTRICTIONS, STATED, Place
+from kybern.admin.compose.convert.https.routes import REDIRECT, RESTRICTIONS, STATED, Place
 from kybern.admin.compose.ownership import Document
-from kybern.api.helpers.ingress_annotations import MAINTENANCE, MAINTENANCE_EXCEPT, NGINX, auth_secret, options_of
+from kybern.api.helpers.ingress_annotations import (
+    MAINTENANCE,
+    MAINTENANCE_EXCEPT,
+    NGINX,
+    auth_secret,
+    in_maintenance,
+    options_of,
+)
+from kybern.api.helpers.ingress_order import wildcard_of
 
 _REWRITE = f"{NGINX}rewrite-target"
 # The end of the expression of a path that is stripped.
 _REST = re.compile(r"(?:/\?|\(/\|\$\))?\(\.\*\)$")
+
+
+class StoredRoute(NamedTuple):
+    """What one of a project's Ingresses does with requests."""
+
+    name: str
+    place: Place
+    service: str
+    port: int
+    # False for a redirect, and for a site in maintenance.
+    leads_to_pods: bool
+
+
+def routes_in(objects: Iterable[Document]) -> list[StoredRoute]:
+    """Return the routes of the Ingresses among these objects, the narrowest first."""
+    routes = []
+    for ingress in (each for each in objects if each["kind"] == "Ingress"):
+        annotations = ingress["metadata"].get("annotations", {})
+        port = _rule(ingress)[1].get("backend", {}).get("service", {}).get("port", {}).get("number", 0)
+        leads_to_pods = bool(port) and REDIRECT not in annotations and not in_maintenance(annotations)
+        routes.append(
+            StoredRoute(ingress["metadata"]["name"], place_of(ingress), backend_of(ingress), port, leads_to_pods)
+        )
+    return sorted(routes, key=lambda route: (not route.place.exact, -len(route.place.path)))
+
+
+def route_for(place: Place, routes: Sequence[StoredRoute]) -> StoredRoute | None:
+    """Return the route that gets a place's requests. `routes` are as `routes_in` returns them."""
+    places = (place, place._replace(host=wildcard_of(place.host)))
+    return next((route for each in places for route in routes if route.place.covers(each)), None)
 
 
 def _rule(ingress: Document) -> tuple[str, Any]:
@@ -88,10 +126,3 @@ def moved(ingress: Document, place: Place, annotations: Mapping[str, str]) -> di
             entry["path"] = place.path.replace(".", r"\.") + "(.*)"
             result["metadata"]["annotations"][_REWRITE] = f"/{place.path.removeprefix(old.path).lstrip('/')}$1"
     return result
-
-
-def ports_of(objects: Iterable[Document], service: str) -> set[int]:
-    """The ports of a service, named by its DNS label, to which the Ingresses among these objects lead."""
-    rules = (rule for each in objects if each["kind"] == "Ingress" for rule in each["spec"]["rules"])
-    backends = (path["backend"]["service"] for rule in rules for path in rule["http"]["paths"])
-    return {backend["port"]["number"] for backend in backends if backend["name"] == service}

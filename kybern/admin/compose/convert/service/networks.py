@@ -298,7 +298,7 @@ def services(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
         ports = sorted(exposed | {port for service in owning for port in networks[service].ports})
         spec: Document = {"clusterIP": "None", "publishNotReadyAddresses": True}
         if ports:
-            spec["ports"] = [_entry(number, protocol) for number, protocol in ports]
+            spec["ports"] = [service_port(number, protocol) for number, protocol in ports]
         annotations = {wellknown.DNS_NAMES: ",".join(further[name])} if name in further else {}
         if len(owning) <= docker_network.MAX_NAMES and all(networks[service].stable for service in owning):
             stable = (_free_name(f"{pods[service].label}-{_STABLE_SUFFIX}", owners) for service in owning)
@@ -335,7 +335,9 @@ def _addresses(label: str, network: Network, taken: Collection[str]) -> Iterable
         ("ClusterIP", "localhost", network.on_localhost),
     ):
         if ports:
-            entries = [{**_entry(outer or number, protocol), "targetPort": number} for number, protocol, outer in ports]
+            entries = [
+                {**service_port(outer or number, protocol), "targetPort": number} for number, protocol, outer in ports
+            ]
             spec = {"type": kind, "ports": entries}
             if kind == "LoadBalancer" and len(entries) > _MANY_PORTS:
                 spec["allocateLoadBalancerNodePorts"] = False
@@ -348,7 +350,8 @@ def _free_name(name: str, taken: Collection[str]) -> str:
     return f"{name[:54]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}" if name in taken else name
 
 
-def _entry(number: int, protocol: str) -> Document:
+def service_port(number: int, protocol: str) -> Document:
+    """Return an entry of a Service's ports."""
     return {"name": f"{protocol.lower()}-{number}", "port": number, "protocol": protocol}
 
 

@@ -8,8 +8,9 @@ import msgspec
 import pytest
 
 from kybern.api.types import EndpointPort, Pod, Service, decode
+from kybern.struct import replace
 from master.controllers.network.endpoints import v1_endpoints
-from master.controllers.network.endpoints.pod_endpoints import IPV4, IPV6, Group, facts, resolve
+from master.controllers.network.endpoints.pod_endpoints import IPV4, IPV6, Group, facts, resolve, resolve_ports
 from master.controllers.network.endpoints.reconciler import Content
 from master.controllers.network.endpoints.slices import labels_of
 from master.controllers.network.endpoints.writer import Source, document
@@ -155,3 +156,20 @@ def test_a_named_port_may_be_a_sidecars() -> None:
     )
     ((group, _),) = resolve(of, [mesh], lambda _: None).items()
     assert [(p.name, p.port) for p in group.ports] == [("proxy", 15001)]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "declared", "number"),
+    [
+        pytest.param("3000=8080", [3000], 3000, id="another port of the group"),
+        pytest.param("3000=8080", [3000, 8080], 8080, id="the port itself comes first"),
+        pytest.param("3000=8080", [9090], 8080, id="no port of the group"),
+        pytest.param("3000=81,8080=4000", [3000, 4000], 4000, id="only its own group"),
+        pytest.param("8080=\N{ARABIC-INDIC DIGIT THREE}=x=,=", [3], 8080, id="no numbers"),
+    ],
+)
+def test_moved_ports_give_a_pod_the_port_that_it_declares(annotation, declared, number):
+    plain = service()
+    moved = replace(plain, metadata=replace(plain.metadata, annotations={"kybern.io/moved-ports": annotation}))
+    target = pod("a", "10.0.0.1", ports=[{"containerPort": each} for each in declared])
+    assert [port.port for port in resolve_ports(moved, target)] == [number]

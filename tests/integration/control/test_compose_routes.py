@@ -1,0 +1,103 @@
+"""A site's routes follow their pods, so that at each moment of an update a route leads to a pod that listens."""
+
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+
+from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.convert.https.ingresses import routes_in
+from kybern.api.resources import ENDPOINT_SLICES, INGRESSES, PODS
+from kybern.errors import UserError
+from master.controllers.network.endpoints import pod_endpoints
+from tests.integration.control.compose_shop import open_shop, up_options
+from tests.waiting import eventually_async
+
+SITE = json.dumps({"https": "a.test"})
+
+
+def is_served(shop):
+    """Whether the site has a ready pod, and each such pod declares the port on which it gets the requests."""
+    (route,) = routes_in(shop.world.client.all(INGRESSES))
+    answers = []
+    for endpoint_slice in shop.world.client.all(ENDPOINT_SLICES):
+        if endpoint_slice["metadata"]["labels"]["kubernetes.io/service-name"] != route.service:
+            continue
+        numbers = [port["port"] for port in endpoint_slice.get("ports", ()) if port["name"] == f"tcp-{route.port}"]
+        for endpoint in endpoint_slice.get("endpoints") or ():
+            if endpoint["conditions"]["serving"] and not endpoint["conditions"]["terminating"]:
+                pod = shop.read(PODS, endpoint["targetRef"]["name"])
+                declared = [port["containerPort"] for port in pod["spec"]["containers"][0].get("ports", ())]
+                answers.append(any(number in declared for number in numbers))
+    return bool(answers) and all(answers)
+
+
+@asynccontextmanager
+async def serving_shop(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply(f"expose: [8080], x-kybern: {SITE}", name="web")
+        await eventually_async(lambda: is_served(shop))
+        yield shop
+
+
+def note_outages(shop, monkeypatch):
+    """Return a list that gets each object after whose apply the site is not served."""
+    outages, apply = [], ProjectClient.apply
+
+    async def checked(client, document, **options):
+        result = await apply(client, document, **options)
+        if not is_served(shop):
+            outages.append(document["metadata"]["name"])
+        return result
+
+    monkeypatch.setattr(ProjectClient, "apply", checked)
+    return outages
+
+
+def backends(shop):
+    return [(route.service, route.port) for route in routes_in(shop.world.client.all(INGRESSES))]
+
+
+async def test_old_pods_serve_while_releases_on_other_ports_do_not_start(tmp_path, monkeypatch):
+    async with serving_shop(tmp_path, monkeypatch) as shop:
+        outages = note_outages(shop, monkeypatch)
+        shop.world.agents.start = 3600
+        for port in (3000, 4000):
+            await shop.apply(f"expose: [{port}], x-kybern: {SITE}", name="web")
+        assert backends(shop) == [("web", 4000)]
+        assert outages == []
+        assert "fail" not in shop.said
+
+
+async def test_an_unchanged_up_after_a_new_port_changes_nothing(tmp_path, monkeypatch):
+    async with serving_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply(f"expose: [3000], x-kybern: {SITE}", name="web")
+        await shop.apply(f"expose: [3000], x-kybern: {SITE}", options=up_options(dry_run=True), name="web")
+        assert "Nothing would change." in shop.said
+
+
+async def test_masters_that_cannot_map_ports_get_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setattr(pod_endpoints, "moved_ports", lambda _: [])
+    async with serving_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply(f"expose: [3000], x-kybern: {SITE}", name="web")
+        assert "requests to web fail until it is ready on its new port" in shop.said
+
+
+async def test_a_host_passes_to_a_new_service_once_that_is_ready(tmp_path, monkeypatch):
+    async with serving_shop(tmp_path, monkeypatch) as shop:
+        front = f"  front: {{image: b, expose: [80], x-kybern: {SITE}}}"
+        shop.world.agents.start = 3600
+        with pytest.raises(UserError, match="stops before its site changes"):
+            await shop.apply("expose: [8080]", front, up_options(timeout=0.5), name="web")
+        assert backends(shop) == [("web", 8080)]
+        assert is_served(shop)
+
+        shop.world.agents.start = 0
+        await shop.apply("expose: [8080]", front.replace("image: b", "image: c"), name="web")
+        assert backends(shop) == [("front", 80)]
+
+
+async def test_a_service_that_must_end_before_its_successor_starts_gets_a_warning(tmp_path, monkeypatch):
+    async with serving_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply(f"expose: [8080], x-kybern: {SITE}", options=up_options(prune=True), name="app")
+        assert "requests to a.test fail from when web stops until app has taken over" in shop.said

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from kybern.api.errors import StatusError
 from kybern.cli.util.compose_applying import (
     BuildOption,
     Choices,
@@ -189,8 +190,14 @@ def run_service(
         for number in (signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, signal.raise_signal, signal.SIGINT)
         steps = run_command.Steps(output, quiet=quiet)
-        converted = await Applier(client, options, steps).apply(project, settings, selection.namespace)
-        return await run_command.run_once(client, converted, run, None if detach else streams, output)
+        applier = Applier(client, options, steps)
+        converted = await applier.apply(project, settings, selection.namespace)
+        result = await run_command.run_once(client, converted, run, None if detach else streams, output)
+        # The command's exit code counts for more. Without the note, a rollback only returns to before this command.
+        with contextlib.suppress(UserError, StatusError):
+            if not detach:
+                await applier.note_end_of_run()
+        return result
 
     with contextlib.ExitStack() as stack:
         streams = local_streams(stack, interactive=interactive, terminal=has_terminal() and not no_tty)

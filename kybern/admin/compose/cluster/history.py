@@ -1,11 +1,14 @@
-"""The applies that a rollback can return to. They hold passwords, so they are in Secrets. Pure."""
+"""The stored form of the applies that a rollback can return to. They hold passwords, so they are in Secrets. Pure.
+
+`releases/state_machine.py` explains the slots and the phases, and is the only module that changes them.
+"""
 
 from __future__ import annotations
 
 import base64
 import hashlib
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Literal, TypeVar
 
@@ -16,7 +19,7 @@ from kybern.admin.compose.cluster.objects import (
     ObjectName,
     images_of,
 )
-from kybern.admin.compose.cluster.revisions import MAX_PACKED_BYTES, Revision, Stamp, unpack
+from kybern.admin.compose.cluster.revisions import Revision, Stamp, unpack
 from kybern.admin.compose.cluster.slots import CURRENT, EARLIER, PREVIOUS, SUCCEEDED, WAY_BACK, secret_name
 from kybern.admin.compose.convert.service.config_objects import content_object
 from kybern.admin.compose.ownership import RECORD, ROLE
@@ -26,18 +29,15 @@ from kybern.images.manifests import PREVIOUS_IMAGE
 T = TypeVar("T")
 Phase = Literal["", "used", "returned", "restored"]
 
-MAX_EARLIER = 10
-
 
 class Backups(msgspec.Struct, frozen=True, omit_defaults=True):
     """The backups that were made when a revision was about to be left."""
 
     # Their ids, by claim.
     claims: dict[str, str] = {}
-    # `used`: a one-off command may have run a newer image on the claims since.
-    # `returned`: a rollback has come back to the revision without them, or has begun to leave it.
-    # `restored`: the claims have got them back, and no newer image has run since.
     phase: Phase = ""
+    # In the phase `used`, the second since 1970 until which the next update keeps them. Legacy (0.5.0): it sets none.
+    hold_until: int | None = None
 
 
 @dataclass(frozen=True)
@@ -98,19 +98,15 @@ class Entry:
         """Whether it has sent the same."""
         return self.revision is not None and revision is not None and self.revision.digest == revision.digest
 
-    def in_phase(self, phase: Phase) -> Entry:
-        """The entry whose backups, if it has any, are in this phase."""
-        return replace(self, backups=Backups(self.backups.claims, phase) if self.backups.claims else Backups())
-
 
 @dataclass(frozen=True)
 class History:
-    """A project's entries. Methods return a changed copy."""
+    """A project's entries."""
 
     # The last apply, which may have failed, and the last one that has succeeded before it.
     current: Entry = Entry()
     previous: Entry = Entry()
-    # The apply from before the present images, once further applies have followed. See `data_source`.
+    # The apply from before the present images, once further applies have followed.
     way_back: Entry = Entry()
     # By number, the packed revisions of successful applies that have left `previous`.
     earlier: Mapping[int, bytes] = field(default_factory=dict)
@@ -137,19 +133,6 @@ class History:
         return None if self.current.has_succeeded else self.current.revision
 
     @property
-    def base(self) -> str:
-        """The slot of the last apply that has succeeded."""
-        return CURRENT if self.current.has_succeeded else PREVIOUS
-
-    @property
-    def data_source(self) -> str:
-        """The slot that `--rollback --with-data` returns to."""
-        # A rollback without the data, or an interrupted one, has got there already; and a `run` has never left.
-        if self.current.backups.phase:
-            return CURRENT
-        return WAY_BACK if self.current.way_back == self.way_back.mark else PREVIOUS
-
-    @property
     def needs(self) -> set[ObjectName]:
         """The claims and copies of files that its entries need."""
         return {name for entry in self.entries.values() if entry.revision for name in entry.revision.needs}
@@ -165,16 +148,6 @@ class History:
         """The history with another entry in a slot."""
         entries = {**self.entries, slot: entry}
         return History(entries[CURRENT], entries[PREVIOUS], entries[WAY_BACK], self.earlier)
-
-    def followed_by(self, entry: Entry) -> History:
-        """The history in which another apply is the current one. One that has not succeeded is forgotten."""
-        previous = replace(self.current, is_down=False) if self.current.has_succeeded else self.previous
-        earlier = dict(self.earlier)
-        if self.previous.packed and self.previous.number not in (0, previous.number, entry.number):
-            earlier[self.previous.number] = self.previous.packed
-        while len(earlier) > MAX_EARLIER or sum(map(len, earlier.values())) > MAX_PACKED_BYTES:
-            del earlier[min(earlier)]
-        return History(entry, previous, self.way_back if entry.way_back else Entry(), earlier)
 
     def content(self, slot: str) -> dict[str, bytes]:
         """The data of a slot's Secret. It is empty if there is to be no such Secret."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
 
 import msgspec
@@ -54,14 +54,18 @@ class State:
     inherited: Record | None = None
     # Other objects that were read along with these, which spares a later round trip.
     others: Mapping[ObjectName, Document] = field(default_factory=dict)
-    # Whether the current apply has turned out never to have worked, although the Secrets count it as a success.
-    has_failed: bool = False
+    # The history in which the current apply has failed, if it has never worked although its Secret says so.
+    judged_history: History | None = None
 
     @cached_property
-    def history(self) -> History:
+    def stored_history(self) -> History:
         """The applies that the project's Secrets hold."""
-        history = History.of(self.project, self.owned)
-        return replace(history, current=replace(history.current, has_succeeded=False)) if self.has_failed else history
+        return History.of(self.project, self.owned)
+
+    @property
+    def history(self) -> History:
+        """The same, with what this command has found out about the current one."""
+        return self.judged_history or self.stored_history
 
     @cached_property
     def last_manifests(self) -> dict[ObjectName, Document]:

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from abc import abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from kybern import struct
 from kybern.admin.compose.cluster import saved_records
-from kybern.admin.compose.cluster.history import Backups, Entry, History, Phase
 from kybern.admin.compose.cluster.objects import CLAIM
-from kybern.admin.compose.cluster.revisions import Revision, Stamp
-from kybern.admin.compose.cluster.slots import CURRENT, EARLIER, PREVIOUS, WAY_BACK, secret_name
+from kybern.admin.compose.cluster.slots import CURRENT, PREVIOUS, secret_name
 from kybern.admin.compose.cluster.state import record_object
 from kybern.admin.compose.execute.base import Context, Effect, Operation
 from kybern.admin.compose.execute.objects import Mark
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.releases.state_machine import BackupsNoted, Event
 from kybern.admin.reporting import warning
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_backups import KEPT_BACKUP, ROLLBACK_BACKUP
@@ -69,22 +68,20 @@ class NameImages(Operation):
 
 
 @dataclass(frozen=True)
-class HistoryChange(Operation):
-    """Changes the stored history. Planners call `after` too, in order to know what later operations find."""
+class ChangeHistory(Operation):
+    """Stores what an event makes of the history."""
 
+    event: Event
+    # Whether the command goes on without it. A role for stopping services need not cover the history.
+    is_optional: bool = False
     effect = Effect.RECORD
 
-    def order(self, history: History) -> Sequence[str]:
-        """The slots as they are written. No entry may be overwritten before it is stored in its next slot."""
-        return EARLIER, PREVIOUS, CURRENT, WAY_BACK
-
-    @abstractmethod
-    def after(self, history: History) -> History:
-        """The changed history. Pure."""
+    def describe(self) -> str:
+        return self.event.description
 
     async def run(self, context: Context) -> None:
-        client, changed = context.client, self.after(context.history)
-        for slot in self.order(context.history):
+        client, changed = context.client, self.event.after(context.history)
+        for slot in self.event.write_order(context.history):
             if changed.content(slot) == context.history.content(slot):
                 continue
             try:
@@ -93,39 +90,36 @@ class HistoryChange(Operation):
                 else:
                     await client.delete(secret_name(client.project, slot))
             except StatusError as error:
+                if error.reason == Reason.FORBIDDEN and self.is_optional:
+                    break
                 # A quota or a role that was made for two Secrets must not stop a deploy.
                 if error.reason != Reason.FORBIDDEN or slot in (CURRENT, PREVIOUS):
                     raise
-                context.output.line(warning(f"applies before the previous one cannot be kept: {error.message}"))
+                text = f"older deploys cannot be stored, so a rollback reaches only the previous one: {error.message}"
+                context.output.line(warning(text))
         context.history = changed
 
 
 @dataclass(frozen=True)
-class NoteBackups(HistoryChange):
-    """Makes `kept`, and the plan's backups of other claims, those of an entry. They then do not expire."""
+class NoteBackups(ChangeHistory):
+    """Adds the plan's backups of further claims to those of the event, and keeps them from expiring."""
 
-    slot: str
-    kept: Backups
-    # The entry's revision with more exact images.
-    exact: Revision | None = None
-
-    def describe(self) -> str:
-        return "the backups would be recorded"
-
-    def after(self, history: History) -> History:
-        entry = history.entries[self.slot]
-        if entry == Entry():
-            return history
-        if self.exact is not None and not entry.has(self.exact):
-            entry = replace(entry, packed=self.exact.pack())
-        return history.with_entry(self.slot, replace(entry, backups=self.kept).in_phase(self.kept.phase))
+    event: BackupsNoted
 
     async def run(self, context: Context) -> None:
+        kept = self.event.backups
         for claim, backup in context.backups.items():
-            if claim not in self.kept.claims:
+            if claim not in kept.claims:
                 await Mark(self.cause, (CLAIM, claim), "annotations", await _hold(context, claim, backup)).run(context)
-        noted = Backups(context.backups | self.kept.claims, self.kept.phase)
-        await HistoryChange.run(replace(self, kept=noted), context)
+        event = replace(self.event, backups=struct.replace(kept, claims=context.backups | kept.claims))
+        await ChangeHistory(self.cause, event).run(context)
+
+
+@dataclass(frozen=True)
+class Return(ChangeHistory):
+    """Ends a rollback. Even if no object has changed, that makes its plan a deploy."""
+
+    effect = Effect.CHANGE
 
 
 async def _hold(context: Context, claim: str, backup: str) -> dict[str, str | None]:
@@ -139,133 +133,3 @@ async def _hold(context: Context, claim: str, backup: str) -> dict[str, str | No
     if is_free and may_be_older(from_git_version(version["gitVersion"]), _FIRST_WITH_HOLDS):
         return {ROLLBACK_BACKUP: backup, KEPT_BACKUP: backup}
     return {ROLLBACK_BACKUP: backup}
-
-
-@dataclass(frozen=True)
-class SetPhase(HistoryChange):
-    """Notes what has happened to the claims since an entry's backups."""
-
-    slot: str
-    phase: Phase
-
-    def describe(self) -> str:
-        return f"the data would count as {self.phase or 'changed since its restore'}"
-
-    def after(self, history: History) -> History:
-        return history.with_entry(self.slot, history.entries[self.slot].in_phase(self.phase))
-
-
-@dataclass(frozen=True)
-class KeepWayBack(HistoryChange):
-    """Sets the previous entry and its backups apart, before an apply without new images takes its slot."""
-
-    def order(self, history: History) -> Sequence[str]:
-        return WAY_BACK, CURRENT
-
-    def describe(self) -> str:
-        return "the state before the last update would be kept"
-
-    def after(self, history: History) -> History:
-        current = replace(history.current, way_back=history.previous.mark)
-        return replace(history, current=current, way_back=history.previous)
-
-
-@dataclass(frozen=True)
-class Begin(HistoryChange):
-    """Records an apply. One that repeats or `amends` the last one takes its place, so that the previous one stays."""
-
-    revision: Revision
-    stamps: Mapping[str, Stamp]
-    number: int
-    amends: bool = False
-    has_new_images: bool = False
-
-    def describe(self) -> str:
-        return "this apply would be recorded"
-
-    def after(self, history: History) -> History:
-        current = replace(history.current, is_down=False, stamps=self.stamps)
-        if history.current.has(self.revision):
-            return replace(history, current=current)
-        if self.amends:
-            return replace(history, current=replace(current, packed=self.revision.pack()))
-        way_back = "" if self.has_new_images else current.way_back
-        return history.followed_by(
-            Entry(self.revision.pack(), stamps=self.stamps, way_back=way_back, number=self.number)
-        )
-
-
-@dataclass(frozen=True)
-class Succeed(HistoryChange):
-    """Marks the current apply as one that is worth returning to."""
-
-    # A role for stopping services need not cover the history.
-    is_optional: bool = False
-
-    def describe(self) -> str:
-        return "the apply would count as a success"
-
-    def after(self, history: History) -> History:
-        return replace(history, current=replace(history.current, has_succeeded=True, is_down=False))
-
-    async def run(self, context: Context) -> None:
-        try:
-            await super().run(context)
-        except StatusError as error:
-            if error.reason != Reason.FORBIDDEN or not self.is_optional:
-                raise
-
-
-@dataclass(frozen=True)
-class Fail(Operation):
-    """Stores that the current apply has never worked. The state of the plan says so already."""
-
-    effect = Effect.RECORD
-
-    def describe(self) -> str:
-        return "the last apply would count as failed"
-
-    async def run(self, context: Context) -> None:
-        try:
-            await context.client.apply(context.history.secret(context.client.project, CURRENT), force=True)
-        except StatusError as error:
-            # A role for stopping services need not cover the history.
-            if error.reason != Reason.FORBIDDEN:
-                raise
-
-
-@dataclass(frozen=True)
-class Return(HistoryChange):
-    """Makes an earlier apply the current one. If that one has succeeded, a further rollback returns to it."""
-
-    entry: Entry
-    # Whether the backups of the entry that is left were made for this return.
-    keeps_backups: bool
-    effect = Effect.CHANGE
-
-    def order(self, history: History) -> Sequence[str]:
-        # In a swap, one of the two has to be overwritten first. If that were the target, repeating an interrupted
-        # rollback would bring back the undone apply. Keeping the other apply may push the target out of `earlier`.
-        if history.previous.has(self.entry.revision):
-            return CURRENT, PREVIOUS, EARLIER, WAY_BACK
-        return PREVIOUS, CURRENT, EARLIER, WAY_BACK
-
-    def describe(self) -> str:
-        return "the earlier apply would be recorded as the current one"
-
-    def after(self, history: History) -> History:
-        left = history.current.in_phase("") if self.keeps_backups else replace(history.current, backups=Backups())
-        return replace(history, current=left).followed_by(self.entry)
-
-
-@dataclass(frozen=True)
-class TakeDown(HistoryChange):
-    """Notes that the workloads of the last apply are gone."""
-
-    def describe(self) -> str:
-        return "the project would be recorded as down"
-
-    def after(self, history: History) -> History:
-        if history.current == Entry():
-            return history
-        return replace(history, current=replace(history.current, is_down=True, stamps={}))

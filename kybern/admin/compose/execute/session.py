@@ -13,6 +13,7 @@ from typing import Self
 import msgspec
 
 from kybern import struct
+from kybern.admin.compose.cluster.history import History
 from kybern.admin.compose.cluster.lock import Lock, LostLockError, read_journal
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.cluster.rollout import RolloutError
@@ -58,6 +59,8 @@ class Session:
         self.commit = ""
         # As `Context.fingerprints`.
         self.fingerprints: dict[str, str] = {}
+        # As the last plan has left it.
+        self.history = History()
         self._output = output
         self._timeout = timeout
         self._dry_run = dry_run
@@ -115,7 +118,9 @@ class Session:
                 self.line(line)
             return
         await self._begin(plan, state)
-        context = Context(self.client, self, self._timeout, self.uploads, state.history, fingerprints=self.fingerprints)
+        context = Context(
+            self.client, self, self._timeout, self.uploads, state.stored_history, fingerprints=self.fingerprints
+        )
         gave_way = False
         try:
             for wave in plan.waves():
@@ -137,6 +142,7 @@ class Session:
             is_away = isinstance(error, StatusError) and is_transient(error)
             await self._end(Result.CUT_OFF if is_away else Result.FAILED)
             raise
+        self.history = context.history
         self._has_ended_project = plan.ends_project
         await self._end(Result.SUCCEEDED if plan.is_verified else Result.APPLIED)
 

@@ -29,6 +29,7 @@ from kybern.admin.compose.observe.folder_changes import Update
 from kybern.admin.compose.observe.leftovers import Removals
 from kybern.admin.compose.ownership import COPY, role_of
 from kybern.admin.compose.releases import failed_releases
+from kybern.admin.compose.releases.state_machine import Failed
 from kybern.admin.compose.releases.versions import other_images
 from kybern.admin.writers import is_stopped
 from kybern.api.errors import Reason, StatusError
@@ -90,6 +91,7 @@ class Observed:
     unused_copies: Collection[ObjectName] = ()
     # As `has_recovered`.
     has_recovered: bool = False
+    now: datetime = field(default_factory=lambda: datetime.now(UTC))
 
     @property
     def has_namespace(self) -> bool:
@@ -149,9 +151,8 @@ async def judge_release(client: ProjectClient, state: State, journal: Journal) -
     if (applied_at := failed_releases.applied_unseen_at(state.history, journal)) is None:
         return state
     pods = [msgspec.convert(document, Pod) for document in await client.labelled("Pod")]
-    return replace(
-        state, has_failed=failed_releases.has_never_worked(state.history, pods, applied_at, datetime.now(UTC))
-    )
+    has_failed = failed_releases.has_never_worked(state.history, pods, applied_at, datetime.now(UTC))
+    return replace(state, judged_history=Failed().after(state.history)) if has_failed else state
 
 
 async def has_recovered(client: ProjectClient, state: State) -> bool:
@@ -160,7 +161,7 @@ async def has_recovered(client: ProjectClient, state: State) -> bool:
     Ask before they are changed or stopped. Otherwise the next way back would skip that apply, and give up all that
     was written under it.
     """
-    if (revision := state.history.unfinished) is None or state.has_failed:
+    if (revision := state.history.unfinished) is None or state.judged_history is not None:
         return False
     previous = state.history.previous.revision
     # With new images, a wrong no would cost rows. So an edit by hand counts only against an apply that has none.

@@ -12,11 +12,12 @@ from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.execute.base import Plan
 from kybern.admin.compose.execute.objects import Delete, DeleteNamespace
 from kybern.admin.compose.execute.pods import AwaitStopped, EndOneOffs
-from kybern.admin.compose.execute.records import StoreRecord, TakeDown
+from kybern.admin.compose.execute.records import StoreRecord
 from kybern.admin.compose.ownership import RECORD, role_of
 from kybern.admin.compose.plan.deletions import Deletion
 from kybern.admin.compose.plan.sequence import Operations
 from kybern.admin.compose.policy import COMPOSE, Policy
+from kybern.admin.compose.releases.state_machine import TakenDown
 from kybern.api.helpers.ingress_order import width
 
 
@@ -42,7 +43,7 @@ def plan_down(
     keeps_history = options.policy.deletes_like_compose and deletion.keeps_data
     # Many projects are updated with `down` and `up`, and many people type `down` when an update has failed.
     if keeps_history and not options.volumes:
-        operations.note(TakeDown("for a later --rollback"))
+        operations.note("for a later --rollback", TakenDown())
         kept = state.history.needs | {secret_name(state.project, slot) for slot in (*state.history.entries, EARLIER)}
     _delete_rest(operations, state, deletion, kept)
     namespace = ("Namespace", state.namespace)

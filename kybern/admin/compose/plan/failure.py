@@ -9,6 +9,7 @@ from kybern.admin.compose.cluster.objects import images_of
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.observe.observation import Goal
 from kybern.admin.compose.plan.data_at_risk import within_reach
+from kybern.admin.compose.releases import state_machine
 from kybern.admin.compose.releases.versions import other_images
 from kybern.api.types import Pod
 from kybern.formatting import several
@@ -27,7 +28,7 @@ def touched_data(goal: Goal, state: State, pods: Sequence[Pod]) -> list[str]:
     # An earlier attempt may have run yet another image, whose pods are gone.
     if (attempt := goal.state.history.unfinished) is not None and not previous.has(attempt):
         services |= other_images(attempt.documents, previous.revision) & other_images(state.workloads, attempt)
-    used = previous.backups.claims if previous.backups.phase == "used" else ()
+    used = state_machine.claims_used_by_run(previous)
     return sorted({*within_reach(goal.converted, services, state).names, *used})
 
 
@@ -44,7 +45,7 @@ def ways_back(touched: Sequence[str], history: History) -> str:
         f"a new image may have changed the data in {several(touched)}, so nothing was rolled back. "
         "--rollback returns to the previous apply and loses no data, but the old image must cope with any migration"
     )
-    saved = history.entries[history.data_source].backups.claims
+    saved = history.entries[state_machine.point_slot(history)].backups.claims
     if saved:
         text += (
             f". --rollback --with-data also restores {', '.join(sorted(saved))}, "

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from kybern.admin.compose.cluster.history import Backups, Entry, History
+from kybern.admin.compose.cluster.history import Entry, History
 from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of, services_of
 from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.cluster.slots import CURRENT, PREVIOUS
@@ -15,7 +15,7 @@ from kybern.admin.compose.execute.base import Plan, Tell
 from kybern.admin.compose.execute.data import Restore
 from kybern.admin.compose.execute.data_backups import STOPPED_HINT
 from kybern.admin.compose.execute.pods import EndOneOffs, RequireStopped, Stop
-from kybern.admin.compose.execute.records import NoteBackups, Return, SetPhase, Succeed
+from kybern.admin.compose.execute.records import ChangeHistory, NoteBackups, Return
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.observe.observation import Goal, Observed
 from kybern.admin.compose.plan import lifecycle, rollback_point
@@ -24,12 +24,13 @@ from kybern.admin.compose.plan.objects import change_objects, last_wait, remove_
 from kybern.admin.compose.plan.sequence import Operations
 from kybern.admin.compose.plan.untouched import Proof
 from kybern.admin.compose.plan.up import copy_data, image_changes, record_of
-from kybern.admin.compose.releases.versions import other_images, releases_of, versions_of
+from kybern.admin.compose.releases import state_machine
+from kybern.admin.compose.releases.state_machine import BackupsNoted, PhaseChanged, Succeeded
+from kybern.admin.compose.releases.versions import other_images, versions_of
 from kybern.admin.reporting import warning
-from kybern.admin.writers import is_stopped
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.deploys import Journal
-from kybern.claims.users import has_ended, users_in
+from kybern.claims.users import users_in
 from kybern.errors import UserError
 from kybern.formatting import several
 
@@ -48,7 +49,7 @@ def choose_target(state: State, journal: Journal, options: ApplyOptions) -> Targ
     history = state.history
     if options.to:
         return _numbered(history, journal, options.to)
-    slot = history.data_source if options.restore else PREVIOUS
+    slot = state_machine.point_slot(history) if options.restore else PREVIOUS
     # A rollback that was cut off after its last change must not be undone by its repetition.
     cut_off = journal.unfinished
     if not options.restore and cut_off and "--rollback" in cut_off.command.arguments:
@@ -74,14 +75,6 @@ def _numbered(history: History, journal: Journal, number: int) -> Target:
     return Target(entry, entry.revision, slot)
 
 
-def is_restored(state: State, target: Target) -> bool:
-    """Whether the data is back already. The earlier images may have written since, and that must not be given up."""
-    newer = other_images(state.workloads, target.revision)
-    suspects = [workload for workload in state.workloads if newer & services_of(workload)]
-    is_quiet = all(is_stopped(workload) or has_ended(workload) for workload in suspects)
-    return target.entry.backups.phase == "restored" and is_quiet
-
-
 def plan_rollback(
     goal: Goal, seen: Observed, target: Target, backups: Mapping[str, Backup], number: int, proof: Proof | None = None
 ) -> Plan:
@@ -91,6 +84,11 @@ def plan_rollback(
     operations = Operations(state, has_recovered=seen.has_recovered)
     noted = target.entry.backups
     names = several(sorted(noted.claims))
+    is_update = (
+        options.backup
+        and not options.restore
+        and state_machine.counts_as_update(operations.history, target.entry, is_numbered=bool(options.to))
+    )
     if proof is not None:
         operations.add(*proof.operations(state))
         demands.stopped = {name_of(each.workload) for each in operations.all if isinstance(each, Stop)}
@@ -100,17 +98,13 @@ def plan_rollback(
     elif options.restore:
         operations.tell(f"The data in {names} has been restored already, and stays as it is.")
     else:
-        _back_up(operations, goal, target)
-        if noted.claims and noted.phase != "restored":
+        _back_up(operations, goal, target, is_update=is_update)
+        if noted.claims and not state_machine.is_restored(target.entry, ()):
             operations.tell(f"The data in {names} stays as it is. --rollback --with-data restores it too.")
     record = copy_data(operations, goal, seen, record_of(goal, goal.converted, _pins_of(target.revision)))
 
-    entry = target.entry.in_phase("restored" if options.restore or noted.phase == "restored" else "returned")
-    keeps_images = releases_of(entry.workloads) == releases_of(state.history.current.workloads)
-    way = state.history.current.way_back if keeps_images or entry.way_back == state.history.current.way_back else ""
-    entry = replace(entry, number=entry.number or number, way_back=way)
-    returning = Return(
-        "for a further --rollback", entry, keeps_backups=_is_update(goal, target, operations.history.current)
+    returning = state_machine.return_to(
+        state.history, target.entry, number, restores=options.restore, keeps_backups=is_update
     )
     stays = state.history.current.has(target.revision)
     final = operations.history if stays else returning.after(operations.history)
@@ -121,8 +115,8 @@ def plan_rollback(
         operations.add(replace(last_wait(goal, demands), keeps_lock=True))
     # The history changes last. Otherwise, repeating an interrupted rollback would bring back the undone apply.
     if not stays:
-        operations.add(returning)
-    operations.note(Succeed("for a further --rollback"))
+        operations.add(Return("for a further --rollback", returning))
+    operations.note("for a further --rollback", Succeeded())
     operations.add(*remove_unused_copies(seen, operations.history.needs))
     notes = [note for note in demands.notes if note.weight is Weight.DATA or note in goal.converted.notes]
     images = image_changes(state, target.revision)
@@ -141,7 +135,7 @@ def _restore(operations: Operations, state: State, target: Target, backups: Mapp
         *stops,
         RequireStopped("", "no volume was restored, because a pod may still write to it", STOPPED_HINT),
         Restore("--with-data", backups),
-        SetPhase("so that it is not restored twice", target.slot, "restored"),
+        ChangeHistory("so that it is not restored twice", PhaseChanged(target.slot, "restored")),
     )
     return {name_of(each.workload) for each in stops if isinstance(each, Stop)}
 
@@ -154,15 +148,7 @@ def _tell_of_left_stopped(operations: Operations, goal: Goal, stopped: set[Objec
         operations.add(Tell("", warning(text)))
 
 
-def _is_update(goal: Goal, target: Target, current: Entry) -> bool:
-    """Whether a rollback brings images to data that fits the present ones, and so needs a way back of its own."""
-    if goal.options.restore or not goal.options.backup or target.entry.backups.claims or not current.has_succeeded:
-        return False
-    has_other_images = releases_of(current.workloads) != releases_of(target.entry.workloads)
-    return has_other_images and bool(current.backups.phase or goal.options.to)
-
-
-def _back_up(operations: Operations, goal: Goal, target: Target) -> None:
+def _back_up(operations: Operations, goal: Goal, target: Target, *, is_update: bool) -> None:
     """An older image can damage data too. But a rollback is a repair, so a backup that fails does not stop it."""
     before = goal.state.record.last_images | versions_of(goal.state.workloads)
     services = [name for name, image in versions_of(target.revision.documents).items() if before.get(name) != image]
@@ -170,17 +156,12 @@ def _back_up(operations: Operations, goal: Goal, target: Target) -> None:
         services = sorted({*services, *other_images(goal.state.workloads, target.revision) & goal.converted.services})
     if goal.options.backup:
         operations.add(*rollback_point.back_up(goal.converted, services, goal.state, is_required=False, is_urgent=True))
-    if _is_update(goal, target, operations.history.current):
-        noted = goal.state.history.current.backups
-        if noted.phase == "used" or rollback_point.has_left_current(goal.state):
-            kept = noted
-        elif noted.phase == "returned" and not goal.options.to:
-            kept = noted
+    if is_update:
+        history, workloads = goal.state.history, goal.state.workloads
+        kept = state_machine.backups_before_return(history, workloads, is_numbered=bool(goal.options.to))
+        if kept.claims:
             operations.tell(f"--rollback --with-data restores {several(sorted(kept.claims))} to before the update.")
-        else:
-            # If this rollback is given up, the project is as after a return, and the next update replaces the backups.
-            kept = Backups({}, "returned")
-        operations.add(NoteBackups("for --rollback --with-data", CURRENT, kept))
+        operations.add(NoteBackups("for --rollback --with-data", BackupsNoted(CURRENT, kept)))
 
 
 def _pins_of(revision: Revision) -> dict[str, str]:

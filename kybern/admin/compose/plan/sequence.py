@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.execute.base import Operation, Tell
-from kybern.admin.compose.execute.records import Fail, HistoryChange, StoreRecord, Succeed
+from kybern.admin.compose.execute.records import ChangeHistory, StoreRecord
 from kybern.admin.compose.mounted import Record
+from kybern.admin.compose.releases.state_machine import Event, Failed, Succeeded
 
 
 class Operations:
@@ -16,26 +17,27 @@ class Operations:
         self.history = state.history
         self._state = state
         self._record: Record | None = None
-        if state.has_failed:
-            self.add(Fail("it has never worked"))
+        if state.judged_history is not None:
+            self.add(ChangeHistory("it has never worked", Failed(), is_optional=True))
         if has_recovered:
-            self.add(Succeed("the last one has become healthy since", is_optional=True))
+            self.add(ChangeHistory("the last one has become healthy since", Succeeded(), is_optional=True))
 
     def add(self, *operations: Operation) -> None:
         """Append operations."""
         for operation in operations:
             self.all.append(operation)
-            if isinstance(operation, HistoryChange):
-                self.history = operation.after(self.history)
+            if isinstance(operation, ChangeHistory):
+                self.history = operation.event.after(self.history)
 
     def tell(self, *lines: str) -> None:
         """Append lines for the user."""
         self.add(*(Tell("", line) for line in lines))
 
-    def note(self, change: HistoryChange) -> None:
-        """Append a change of the history, unless it changes nothing."""
-        if change.after(self.history) != self.history:
-            self.add(change)
+    def note(self, cause: str, *events: Event) -> None:
+        """Append those of these events that change the history."""
+        for event in events:
+            if event.after(self.history) != self.history:
+                self.add(ChangeHistory(cause, event))
 
     def store(self, cause: str, record: Record) -> None:
         """Append the writing of a record, unless the project has it."""

@@ -20,6 +20,7 @@ from kybern.admin.compose.observe.observation import Goal
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.plan import lifecycle
 from kybern.admin.compose.plan.data_at_risk import within_reach, written_claims
+from kybern.admin.compose.releases import state_machine
 from kybern.admin.compose.releases.versions import code_of, other_images, versions_of
 from kybern.api.types import Pod
 
@@ -41,7 +42,7 @@ class Proof:
 def before_update(goal: Goal, updated: set[str], history: History) -> Iterator[Operation]:
     """Take fingerprints, unless an earlier attempt or a `run` may have changed the files already."""
     current = history.current
-    if current.revision is None or not current.has_succeeded or current.backups.phase == "used":
+    if current.revision is None or not current.has_succeeded or state_machine.claims_used_by_run(current):
         return
     if claims := _provable_claims(goal, updated, goal.state):
         yield TakeFingerprints("a failure is undone only if they stay so", claims)

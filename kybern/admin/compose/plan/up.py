@@ -10,7 +10,6 @@ from msgspec import structs
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import POLICY, name_of
 from kybern.admin.compose.cluster.revisions import Revision, Stamp
-from kybern.admin.compose.cluster.slots import PREVIOUS, WAY_BACK
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.https.ingresses import with_maintenance_of
@@ -19,7 +18,7 @@ from kybern.admin.compose.draft.draft import Draft
 from kybern.admin.compose.draft.options import ApplyOptions
 from kybern.admin.compose.execute.base import Plan
 from kybern.admin.compose.execute.data import Fill, NoteFiles, SendFiles
-from kybern.admin.compose.execute.records import Begin, ForgetSavedRecord, NameImages, SetPhase, Succeed
+from kybern.admin.compose.execute.records import ForgetSavedRecord, NameImages
 from kybern.admin.compose.load.definitions import fields_of
 from kybern.admin.compose.load.project import Project
 from kybern.admin.compose.mounted import Record
@@ -31,6 +30,8 @@ from kybern.admin.compose.plan.data_at_risk import newcomers, updated_services
 from kybern.admin.compose.plan.guards.demands import Demands, check_goal
 from kybern.admin.compose.plan.objects import change_objects, last_wait, remove_unused_copies
 from kybern.admin.compose.plan.sequence import Operations
+from kybern.admin.compose.releases import state_machine
+from kybern.admin.compose.releases.state_machine import Begun, Succeeded
 from kybern.admin.compose.releases.versions import versions_of
 
 
@@ -49,7 +50,15 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     new = newcomers(draft, converted)
     updated = updated_services(draft, converted) | (new.keys() - scope.idle)
     tools = {service: image for service, image in new.items() if service not in updated}
-    _protect_data(operations, draft, goal, updated, tools, is_edit=not amends and not repeats)
+    operations.note("a newer image runs again", *state_machine.end_restored_phase(operations.history))
+    if updated:
+        rollback_point.before_update(operations, draft, goal, updated, seen.now)
+    elif not amends and not repeats:
+        operations.note("no image changes", *state_machine.keep_point_through_edit(operations.history, state.workloads))
+    if goal.options.backup:
+        # The image of a service that only `run` runs gets a backup before its first use, and is no update.
+        untried = [service for service, image in tools.items() if state.record.run_images.get(service) != image]
+        operations.add(*rollback_point.back_up(converted, untried, state, is_required=False))
     if uploaded:
         operations.add(NameImages("a dry run does not build", uploaded))
     record = record_of(goal, left, pins)
@@ -61,10 +70,9 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     if (goal.options.atomic or watched) and not scope.idle:
         operations.add(*untouched.before_update(goal, updated, operations.history))
 
-    # Between `down` and `up`, the way back must stay that to the whole project. Nor does a `run` finish an apply.
-    is_recorded = not (scope.idle and (state.history.current.is_down or operations.history.unfinished))
+    is_recorded = state_machine.is_recorded(operations.history, is_run=bool(scope.idle))
     if is_recorded:
-        operations.note(Begin("for --rollback", revision, stamps, number, amends, bool(updated)))
+        operations.note("for --rollback", Begun(revision, stamps, number, amends, bool(updated)))
         if not operations.history.current.packed:
             operations.tell("The project's configs and secrets are too large to be kept for a later --rollback.")
     operations.add(*change_objects(goal, seen, demands, operations.history.previous))
@@ -76,7 +84,7 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     if waits := goal.options.wait or may_go_back:
         operations.add(last_wait(goal, demands, may_go_back=may_go_back))
     if is_recorded:
-        operations.note(Succeed("for --rollback"))
+        operations.note("for --rollback", Succeeded())
         operations.add(*remove_unused_copies(seen, {*revision.needs, *operations.history.needs}))
     applied = operations.history.current.number if is_recorded else 0
     return Plan(operations.all, demands.notes, applied, image_changes(state, revision), is_verified=waits)
@@ -107,22 +115,6 @@ def _only_connects(document: Document) -> bool:
     if document["kind"] == "Service":
         return bool(document["spec"].get("type", "ClusterIP") == "ClusterIP")
     return bool(document["kind"] == POLICY)
-
-
-def _protect_data(
-    operations: Operations, draft: Draft, goal: Goal, updated: set[str], tools: Mapping[str, str], *, is_edit: bool
-) -> None:
-    """`tools` has the images of the services that only `run` runs. They get a backup, and are no update."""
-    for slot in (PREVIOUS, WAY_BACK):
-        if operations.history.entries[slot].backups.phase == "restored":
-            operations.add(SetPhase("a newer image runs again", slot, ""))
-    if updated:
-        rollback_point.before_update(operations, draft, goal, updated)
-    elif is_edit:
-        rollback_point.before_edit(operations, goal.state)
-    untried = [service for service, image in tools.items() if goal.state.record.run_images.get(service) != image]
-    if goal.options.backup:
-        operations.add(*rollback_point.back_up(goal.converted, untried, goal.state, is_required=False))
 
 
 def record_of(goal: Goal, applied: ConvertedProject, pins: dict[str, str]) -> Record:

@@ -24,7 +24,8 @@ from kybern.admin.compose.observe.observation import Goal, has_recovered, observ
 from kybern.admin.compose.plan import failure, untouched
 from kybern.admin.compose.plan.guards import openings, restrictions
 from kybern.admin.compose.plan.guards.demands import check_goal
-from kybern.admin.compose.plan.rollback import choose_target, is_restored, plan_rollback
+from kybern.admin.compose.plan.rollback import choose_target, plan_rollback
+from kybern.admin.compose.releases import state_machine
 from kybern.api.errors import StatusError
 from kybern.api.types import Pod
 from kybern.errors import UserError
@@ -42,7 +43,7 @@ async def roll_back(session: Session, options: ApplyOptions, proof: untouched.Pr
     kept += closed
     if revision != target.revision:
         target = replace(target, revision=revision, entry=replace(target.entry, packed=revision.pack()))
-    restores = options.restore and not is_restored(state, target)
+    restores = options.restore and not state_machine.is_restored(target.entry, state.workloads)
     converted = target.revision.as_project(client.project, client.namespace)
     converted = replace(converted, notes=[*kept, *await _lost_parts(client, state, target.revision, restores=restores)])
     # A rollback inspects no image, so it cannot tell whether a container's data would be lost.

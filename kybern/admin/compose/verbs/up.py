@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
@@ -19,7 +19,8 @@ from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.draft.draft import Draft
 from kybern.admin.compose.draft.options import ApplyOptions, Recreate
 from kybern.admin.compose.execute.base import Plan
-from kybern.admin.compose.execute.records import StoreRecord
+from kybern.admin.compose.execute.fingerprints import read_fingerprints
+from kybern.admin.compose.execute.records import ChangeHistory, StoreRecord
 from kybern.admin.compose.execute.session import Session
 from kybern.admin.compose.images import docker_builds
 from kybern.admin.compose.load.project import Project
@@ -29,6 +30,7 @@ from kybern.admin.compose.observe.observation import Goal, Observed, about_nodes
 from kybern.admin.compose.plan.guards.demands import check_goal
 from kybern.admin.compose.plan.sequence import Operations
 from kybern.admin.compose.plan.up import going_back_by_themselves, plan_up
+from kybern.admin.compose.releases.state_machine import RunWasHarmless
 from kybern.admin.compose.verbs import rollback
 from kybern.admin.compose.verbs.preparation import Preparer
 from kybern.admin.reporting import warning
@@ -48,6 +50,9 @@ class Applier:
         self._options = options
         self._client = client
         self._session = partial(Session, client, output, timeout=options.timeout, dry_run=options.dry_run)
+        # By claim, the fingerprints and the backups from before a `run` with a new image.
+        self._fingerprints: Mapping[str, str] = {}
+        self._backups: Mapping[str, str] = {}
 
     async def apply(self, project: Project, settings: ConvertOptions, namespace: str = "") -> ConvertedProject:
         """Make the cluster run the project, and return its final manifests. `namespace` is as for `convert`."""
@@ -76,7 +81,21 @@ class Applier:
                 if advice := await rollback.after_failure(session, goal, error, is_asked=is_asked):
                     error.hint = "; ".join(filter(None, (error.hint, advice)))
                 raise
+            self._fingerprints, self._backups = session.fingerprints, session.history.current.backups.claims
             return goal.converted
+
+    async def note_end_of_run(self) -> None:
+        """Record it if the command that this apply has prepared has left the files of the claims as they were.
+
+        Otherwise a mere look with the next image would make the rollback of the next update give up all rows since.
+        """
+        before = self._fingerprints
+        if not before or before.keys() != self._backups.keys():
+            return
+        if await read_fingerprints(self._client, before) == before:
+            async with self._session(self._options.command()) as session:
+                change = ChangeHistory("no file has changed", RunWasHarmless(self._backups), is_optional=True)
+                await session.execute(Plan([change]), await read_state(session.client))
 
     async def roll_back(self) -> None:
         """Return to an earlier apply, and with `restore` to its data."""

@@ -14,6 +14,7 @@ from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.execute.base import Plan
 from kybern.admin.compose.execute.session import Session
 from kybern.admin.compose.notes import BlockedError, Note
+from kybern.admin.compose.releases.state_machine import point_slot
 from kybern.api import errors
 from kybern.api.wellknown import COMPOSE_PULL_SECRET
 from kybern.cli import main, tree
@@ -146,7 +147,7 @@ class Owner:
         history = state.history
         assert not history.unfinished
         runs = [(each["spec"]["template"]["spec"]["containers"], replicas_of(each)) for each in state.workloads]
-        source = history.entries[history.data_source]
+        source = history.entries[point_slot(history)]
         return runs, sorted(source.backups.claims), images_of(source.workloads) if source.backups.claims else None
 
     def rows(self):

@@ -7,7 +7,6 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from kybern.admin.compose.cluster.history import MAX_EARLIER
 from kybern.admin.compose.cluster.objects import CLAIM, images_of, name_of
 from kybern.admin.compose.cluster.slots import EARLIER
 from kybern.admin.compose.cluster.state import State, record_object
@@ -20,7 +19,7 @@ from kybern.admin.compose.execute.base import Tell
 from kybern.admin.compose.execute.data import BackUp
 from kybern.admin.compose.execute.fingerprints import TakeFingerprints
 from kybern.admin.compose.execute.objects import Apply, Delete
-from kybern.admin.compose.execute.records import HistoryChange, NoteBackups, StoreRecord
+from kybern.admin.compose.execute.records import ChangeHistory, NoteBackups, StoreRecord
 from kybern.admin.compose.images.registry_images import Pins
 from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.notes import BlockedError
@@ -31,6 +30,7 @@ from kybern.admin.compose.plan.down import DownOptions, plan_down, plan_removal
 from kybern.admin.compose.plan.lifecycle import plan_restart
 from kybern.admin.compose.plan.up import plan_up
 from kybern.admin.compose.policy import COMPOSE
+from kybern.admin.compose.releases.state_machine import MAX_EARLIER
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.types import Pod
 from kybern.claims.whereabouts import Facts
@@ -85,9 +85,9 @@ class Shop:
                     documents[0]["spec"] |= {"volumeName": "v", "storageClassName": "local"}
             elif isinstance(operation, StoreRecord):
                 documents = [record_object("shop", operation.record)]
-            elif isinstance(operation, HistoryChange):
-                history = operation.after(self.state.history)
-                documents = [history.secret("shop", slot) for slot in operation.order(history)]
+            elif isinstance(operation, ChangeHistory):
+                history = operation.event.after(self.state.history)
+                documents = [history.secret("shop", slot) for slot in operation.event.write_order(history)]
             elif isinstance(operation, Delete):
                 del self.owned[operation.name]
             self.owned |= {name_of(each): each for each in documents}

@@ -1,0 +1,383 @@
+"""The state machine that decides to which release a rollback returns, and with which backups. Pure.
+
+Its state is a project's `History`. Each entry of that is one apply, and sits in a slot:
+
+    slot      holds
+    --------  -----------------------------------------------------------------------------------------------
+    current   the last apply, which may have failed
+    previous  the last apply before that one that has succeeded. `--rollback` returns to it
+    way-back  the apply from before the present images, once edits without new images have taken `previous`
+    earlier   further applies that have succeeded, for `--to`
+
+The *rollback point* is the entry to which `--rollback --with-data` returns, together with its backups. Those were made
+when the entry was about to be left. Their *phase* says what has happened to the claims since:
+
+    phase     meaning                                             the next update
+    --------  --------------------------------------------------  -----------------------------------------------
+    none      The entry has been left for newer images,           makes its own backups the point, unless a
+              or it has no backups                                failed release has run since these were made
+    used      `run` has had a newer image on the claims           keeps these backups until `hold_until`,
+                                                                  because its own may be migrated already
+    returned  A rollback has come back to the entry without       makes its own backups the point, unless it
+              the data, or has begun to leave it                  only undoes that unfinished rollback
+    restored  The claims have got the backups, and no newer       ends this phase
+              image has run since
+
+Only these events change a history:
+
+    event           when                                          what it changes
+    --------------  --------------------------------------------  -----------------------------------------------
+    BackupsNoted    before the images of an update or a `run`     The last good entry gets backups and a phase
+    PointSetApart   before an edit pushes the point out           `previous` is copied to `way-back`
+    Begun           before an apply changes an object             `current` is the new apply, and unfinished.
+                                                                  The old one is `previous` if it had succeeded
+    Succeeded       at the end of an apply, or when a later       `current` has succeeded
+                    command finds it healthy
+    Failed          a later command finds that an apply for       `current` is unfinished again
+                    which nobody has waited has never worked
+    RunWasHarmless  after a `run` that has changed no file        `hold_until` of `current` is over
+    PhaseChanged    after a restore, and before the next apply    Backups are `restored`, or no longer so
+    Returned        at the end of a rollback                      The target is `current`, as with `Begun`
+    TakenDown       `down` has removed the workloads              `current` says so, and has no stamps
+
+They keep these invariants, which tests/unit/kybern/admin/compose/test_state_machine.py checks:
+
+1. Only an apply that has succeeded leaves `current` for another slot. Otherwise two crashing releases would make the
+   first of them the point, with the rows that it has damaged.
+2. The point is never newer than the first run of an image that it lacks, until the old release has shown that it
+   copes with the data. Otherwise the old image would get migrated data.
+3. An edit without new images does not move the point. Otherwise a changed variable would cost the way to the old data.
+4. Restored backups are not restored a second time, which would give up all that was written since.
+5. The slots are written in an order in which a kill between two writes loses no entry that a repeated command needs.
+
+Mounted code counts as an image here (`versions.py`), and maintenance is no part of a release.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import ClassVar
+
+from kybern import struct
+from kybern.admin.compose.cluster.history import Backups, Entry, History, Phase
+from kybern.admin.compose.cluster.objects import images_of, services_of
+from kybern.admin.compose.cluster.revisions import MAX_PACKED_BYTES, Revision, Stamp
+from kybern.admin.compose.cluster.slots import CURRENT, EARLIER, PREVIOUS, WAY_BACK
+from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.releases.versions import other_images, releases_of
+from kybern.admin.writers import is_stopped
+from kybern.claims.users import has_ended
+
+MAX_EARLIER = 10
+# A release that goes on serving for this long after a `run` copes with whatever that has done to the data. A return to
+# before the `run` would then give up rows for nothing.
+_RUN_HOLDS = timedelta(days=1)
+
+# --- events
+
+
+class Event(ABC):
+    """A transition. `description` is its line in a dry run."""
+
+    description: ClassVar[str]
+
+    @abstractmethod
+    def after(self, history: History) -> History:
+        """Return the changed history."""
+
+    def write_order(self, history: History) -> Sequence[str]:
+        """Return the slots in an order that overwrites no entry before its next slot has it."""
+        return EARLIER, PREVIOUS, CURRENT, WAY_BACK
+
+
+@dataclass(frozen=True)
+class BackupsNoted(Event):
+    """Gives an entry these backups in the place of its own."""
+
+    slot: str
+    backups: Backups
+    # The entry's revision with more exact images.
+    exact: Revision | None = None
+    description = "the backups would be recorded"
+
+    def after(self, history: History) -> History:
+        entry = history.entries[self.slot]
+        if entry == Entry():
+            return history
+        if self.exact is not None and not entry.has(self.exact):
+            entry = replace(entry, packed=self.exact.pack())
+        return history.with_entry(self.slot, replace(entry, backups=self.backups if self.backups.claims else Backups()))
+
+
+@dataclass(frozen=True)
+class PointSetApart(Event):
+    """Copies the previous entry with its backups, before an apply without new images takes its slot."""
+
+    description = "the state before the last update would be kept"
+
+    def after(self, history: History) -> History:
+        current = replace(history.current, way_back=history.previous.mark)
+        return replace(history, current=current, way_back=history.previous)
+
+    def write_order(self, history: History) -> Sequence[str]:
+        return WAY_BACK, CURRENT
+
+
+@dataclass(frozen=True)
+class Begun(Event):
+    """Records an apply. One that repeats or `amends` the last one takes its place, so that the previous one stays."""
+
+    revision: Revision
+    stamps: Mapping[str, Stamp]
+    number: int
+    amends: bool = False
+    has_new_images: bool = False
+    description = "this apply would be recorded"
+
+    def after(self, history: History) -> History:
+        current = replace(history.current, is_down=False, stamps=self.stamps)
+        if history.current.has(self.revision):
+            return replace(history, current=current)
+        if self.amends:
+            return replace(history, current=replace(current, packed=self.revision.pack()))
+        way_back = "" if self.has_new_images else current.way_back
+        return _push(history, Entry(self.revision.pack(), stamps=self.stamps, way_back=way_back, number=self.number))
+
+
+@dataclass(frozen=True)
+class Succeeded(Event):
+    """Marks the current apply as one that is worth returning to."""
+
+    description = "the apply would count as a success"
+
+    def after(self, history: History) -> History:
+        return replace(history, current=replace(history.current, has_succeeded=True, is_down=False))
+
+
+@dataclass(frozen=True)
+class Failed(Event):
+    """Takes that mark back. `failed_releases.py` has the evidence that this needs."""
+
+    description = "the last apply would count as failed"
+
+    def after(self, history: History) -> History:
+        return replace(history, current=replace(history.current, has_succeeded=False))
+
+
+@dataclass(frozen=True)
+class RunWasHarmless(Event):
+    """Lets the next update make its own backups the point, if the current entry still has those from before a `run`."""
+
+    claims: Mapping[str, str]
+    description = "the `run` would count as one that has changed no data"
+
+    def after(self, history: History) -> History:
+        backups = history.current.backups
+        if backups.phase != "used" or backups.claims != self.claims:
+            return history
+        return replace(history, current=replace(history.current, backups=struct.replace(backups, hold_until=0)))
+
+
+@dataclass(frozen=True)
+class PhaseChanged(Event):
+    """Notes that the claims have got an entry's backups, or that they may have changed since."""
+
+    slot: str
+    phase: Phase
+    description = "the state of the restored data would be recorded"
+
+    def after(self, history: History) -> History:
+        return history.with_entry(self.slot, _in_phase(history.entries[self.slot], self.phase))
+
+
+@dataclass(frozen=True)
+class Returned(Event):
+    """Makes an earlier apply the current one. A further rollback undoes that, if what it replaces has succeeded."""
+
+    entry: Entry
+    # Whether the backups of the entry that is left were made for this return.
+    keeps_backups: bool
+    description = "the earlier apply would be recorded as the current one"
+
+    def after(self, history: History) -> History:
+        left = _in_phase(history.current, "") if self.keeps_backups else replace(history.current, backups=Backups())
+        return _push(replace(history, current=left), self.entry)
+
+    def write_order(self, history: History) -> Sequence[str]:
+        # In a swap, one of the two has to be overwritten first. If that were the target, repeating an interrupted
+        # rollback would bring back the undone apply. Keeping the other apply may push the target out of `earlier`.
+        if history.previous.has(self.entry.revision):
+            return CURRENT, PREVIOUS, EARLIER, WAY_BACK
+        return PREVIOUS, CURRENT, EARLIER, WAY_BACK
+
+
+@dataclass(frozen=True)
+class TakenDown(Event):
+    """Notes that the workloads of the last apply are gone."""
+
+    description = "the project would be recorded as down"
+
+    def after(self, history: History) -> History:
+        if history.current == Entry():
+            return history
+        return replace(history, current=replace(history.current, is_down=True, stamps={}))
+
+
+def _push(history: History, entry: Entry) -> History:
+    """Make an entry the current one. The one that it replaces is forgotten unless it has succeeded."""
+    previous = replace(history.current, is_down=False) if history.current.has_succeeded else history.previous
+    earlier = dict(history.earlier)
+    if history.previous.packed and history.previous.number not in (0, previous.number, entry.number):
+        earlier[history.previous.number] = history.previous.packed
+    while len(earlier) > MAX_EARLIER or sum(map(len, earlier.values())) > MAX_PACKED_BYTES:
+        del earlier[min(earlier)]
+    return History(entry, previous, history.way_back if entry.way_back else Entry(), earlier)
+
+
+def _in_phase(entry: Entry, phase: Phase) -> Entry:
+    return replace(entry, backups=Backups(entry.backups.claims, phase) if entry.backups.claims else Backups())
+
+
+# --- the rollback point
+
+
+def last_good_slot(history: History) -> str:
+    """Return the slot of the last apply that has succeeded."""
+    return CURRENT if history.current.has_succeeded else PREVIOUS
+
+
+def point_slot(history: History) -> str:
+    """Return the slot of the rollback point."""
+    # A rollback without the data, or an interrupted one, has got there already, and a `run` has never left it.
+    if history.current.backups.phase:
+        return CURRENT
+    return WAY_BACK if history.current.way_back == history.way_back.mark else PREVIOUS
+
+
+def claims_used_by_run(entry: Entry) -> Collection[str]:
+    """Return the claims that a `run` with a newer image than the entry's may have changed."""
+    return entry.backups.claims if entry.backups.phase == "used" else ()
+
+
+def is_restored(entry: Entry, workloads: Sequence[Document]) -> bool:
+    """Return whether the claims have got an entry's backups, and no service with a newer image may write to them."""
+    newer = other_images(workloads, entry.revision) if entry.revision else set()
+    suspects = (each for each in workloads if newer & services_of(each))
+    return entry.backups.phase == "restored" and all(is_stopped(each) or has_ended(each) for each in suspects)
+
+
+def _has_failed_release_run(history: History, workloads: Sequence[Document]) -> bool:
+    """Whether an unfinished apply has put other images than those of the last good one into the cluster."""
+    if history.current.has_succeeded or history.previous.revision is None:
+        return False
+    removed = history.current.workloads if history.current.is_down else []
+    return bool(other_images([*removed, *workloads], history.previous.revision))
+
+
+def _has_left_current(history: History, workloads: Sequence[Document]) -> bool:
+    """Whether a rollback has noted its backups and brought other images, and has then failed or was cut off."""
+    current = history.current
+    if current.revision is None or current.backups.phase != "returned":
+        return False
+    return bool(other_images(workloads, current.revision).intersection(images_of(current.workloads)))
+
+
+# --- an apply
+
+
+@dataclass(frozen=True)
+class Update:
+    """What becomes of the point when services get other images."""
+
+    # The slot of the entry that is the point afterwards, and those of its backups that stay. The update adds its own
+    # backups of other claims.
+    slot: str
+    backups: Backups
+    # Whether a `run` is why backups stay. Otherwise a failed release is.
+    follows_run: bool
+    # Whether the images that run now have failed.
+    is_repair: bool
+
+
+def end_restored_phase(history: History) -> Iterator[Event]:
+    """Yield the events before any apply. It ends a rollback that has restored the data and not reached its target."""
+    for slot in (PREVIOUS, WAY_BACK):
+        if history.entries[slot].backups.phase == "restored":
+            yield PhaseChanged(slot, "")
+
+
+def decide_update(
+    history: History, workloads: Sequence[Document], wanted: Sequence[Document], now: datetime, *, is_run: bool
+) -> Update | None:
+    """Decide about an apply that turns `workloads` into the `wanted` ones, or only runs a command with their images.
+
+    Returns None if it undoes a rollback that has not ended, so that the backups from before that one stay the point.
+    """
+    slot = last_good_slot(history)
+    good = history.entries[slot]
+    if good.revision is not None and _has_left_current(history, workloads) and not other_images(wanted, good.revision):
+        return None
+    is_repair = _has_failed_release_run(history, workloads)
+    # A release that is stopped or down has not shown anything, however long ago the `run` was.
+    has_served = history.current.has_succeeded and bool(workloads) and not any(map(is_stopped, workloads))
+    is_outlived = has_served and good.backups.hold_until is not None and good.backups.hold_until <= now.timestamp()
+    if good.backups.phase == "used" and not is_outlived:
+        return Update(slot, good.backups, follows_run=True, is_repair=is_repair)
+    kept = good.backups.claims if is_repair else {}
+    backups = Backups(kept, "used", int((now + _RUN_HOLDS).timestamp())) if is_run else Backups(kept)
+    return Update(slot, backups, follows_run=False, is_repair=is_repair)
+
+
+def keep_point_through_edit(history: History, workloads: Sequence[Document]) -> Iterator[Event]:
+    """Yield the events before an apply without new images."""
+    slot = last_good_slot(history)
+    if not claims_used_by_run(history.entries[slot]) and not _has_failed_release_run(history, workloads):
+        # No update has followed these backups. In `previous`, they would pass for those of one.
+        yield BackupsNoted(slot, Backups())
+    # After a rollback, or an interrupted apply, the previous entry is not from before the present images.
+    is_update = releases_of(history.previous.workloads) != releases_of(history.current.workloads)
+    is_point = bool(history.previous.backups.claims) and point_slot(history) == PREVIOUS
+    if history.current.has_succeeded and is_update and is_point:
+        yield PointSetApart()
+
+
+def is_recorded(history: History, *, is_run: bool) -> bool:
+    """Return whether an apply gets an entry. A `run` does not finish an apply, nor does it bring a project back up."""
+    return not (is_run and (history.current.is_down or history.unfinished))
+
+
+# --- a rollback
+
+
+def counts_as_update(history: History, target: Entry, *, is_numbered: bool) -> bool:
+    """Return whether a rollback without the data brings images to data that fits the present ones.
+
+    It then needs a point of its own. That is so for `--to`, and for a rollback that undoes another.
+    """
+    current = history.current
+    if target.backups.claims or not current.has_succeeded:
+        return False
+    has_other_images = releases_of(current.workloads) != releases_of(target.workloads)
+    return has_other_images and bool(current.backups.phase or is_numbered)
+
+
+def backups_before_return(history: History, workloads: Sequence[Document], *, is_numbered: bool) -> Backups:
+    """Return the backups that the current entry keeps when a rollback that `counts_as_update` leaves it."""
+    noted = history.current.backups
+    undoes_return = noted.phase == "returned" and not is_numbered
+    if noted.phase == "used" or undoes_return or _has_left_current(history, workloads):
+        return noted
+    # If this rollback is given up, the project is as after a return, and the next update replaces the backups.
+    return Backups({}, "returned")
+
+
+def return_to(history: History, target: Entry, number: int, *, restores: bool, keeps_backups: bool) -> Returned:
+    """Return the last event of a rollback. `number` is that of its deploy, for a target that has none."""
+    current = history.current
+    entry = _in_phase(target, "restored" if restores or target.backups.phase == "restored" else "returned")
+    keeps_point = releases_of(entry.workloads) == releases_of(current.workloads) or entry.way_back == current.way_back
+    entry = replace(entry, number=entry.number or number, way_back=current.way_back if keeps_point else "")
+    return Returned(entry, keeps_backups)

@@ -247,10 +247,27 @@ class Importer:
             return is_for_applications or not (guards_roles and why)
 
         plan = namespace_plan.of_objects(own, (), live, may_give_access)
+        if live is not None:
+            await self._check_side_effects(plan, notes)
         original, staging = self._index.namespace, self._options.staging
         plan = await copies.separated(self._api, plan, original, target, notes.append, staging=staging)
         notes += (*plan.access_lines(target, why), *namespace_plan.stale_warnings(plan.missing, target))
         return plan, additions
+
+    async def _check_side_effects(self, plan: Plan, notes: list[str]) -> None:
+        """Raise UserError if an object would open a workload that runs already, or write to its claim."""
+        try:
+            live = await look(self._api, self._namespace, (*namespace_plan.AT_RISK, PERSISTENT_VOLUME_CLAIMS))
+        except StatusError as error:
+            if error.code != 403:
+                raise
+            notes.append(f"warning: the import may open what runs in namespace {self._namespace}: {error.message}")
+            return
+        effects = live and namespace_plan.find_side_effects(plan, live, lambda each: _mark_of(each) == self._index.id)
+        if effects:
+            harms = [f"with {stored}, {harm}" for stored, harm in effects[:_MAX_NAMED]]
+            hint = f"name another namespace with -n, or take their files out of {self._source / folder.MANIFESTS}"
+            raise UserError("\n".join([f"nothing was changed: namespace {self._namespace} is in use:", *harms]), hint)
 
     def _is_in_use(self, live: Live, own: Sequence[Stored], kinds: Mapping[str, Resource]) -> bool:
         """Whether a namespace is the exported one, has run the import's workloads, or has objects of somebody else."""

@@ -179,6 +179,7 @@ def run_service(
         with_data=not no_data,
         services=[service],
         idle=[service],
+        publishes_idle=serves,
         with_dependencies=not no_deps,
         pull="" if pull == "policy" else pull,
         like_up=True,

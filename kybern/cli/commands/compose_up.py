@@ -218,7 +218,7 @@ def up(
     if output != "table":
         print_manifests(selection, project, options, choices, output)
         return
-    options = replace(options, idle=started if no_start else ())
+    options = replace(options, idle=started if no_start else (), publishes_idle=True)
     if recreate_deps:
         # A service is replaced with its dependencies, also if it has not changed itself.
         options = replace(options, services=started if names else (), recreate=Recreate.ALWAYS)

@@ -14,6 +14,7 @@ from kybern.admin.compose.verbs import exit_code, run_command
 from kybern.admin.compose.verbs.up import Applier
 from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import DEPLOYMENTS, SECRETS
+from kybern.errors import UserError
 from tests.integration.control.compose_shop import open_shop, up_options
 
 RUN_WEB: dict[str, Any] = {"services": ["web"], "idle": ["web"]}
@@ -179,3 +180,15 @@ async def test_awaiting_an_exit_code_leaves_a_setup_task_of_that_service_a_job(s
     converted = await apply(shop, project, dry_run=True)
 
     assert [each.document["kind"] for each in converted.workloads] == ["Job", "Job"]
+
+
+@pytest.mark.parametrize(("service_ports", "ways_in"), [(False, set()), (True, {"shop.test", "web-published"})])
+async def test_run_publishes_a_service_that_is_down_only_on_request(shop, service_ports, ways_in):
+    await apply(shop, project_of(shop, 2), **RUN_WEB, publishes_idle=service_ports)
+    assert {name for _, name in await contents(shop)} & {"shop.test", "web-published"} == ways_in
+
+
+async def test_up_of_one_service_does_not_cut_the_others_off_from_it(shop):
+    await shop.apply("expose: [5432]", "  web: {image: b}")
+    with pytest.raises(UserError, match="would also keep web from the services"):
+        await shop.apply("ports: ['127.0.0.1:5432:5432']", "  web: {image: b}", up_options(**UP_DB))

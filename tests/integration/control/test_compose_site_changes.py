@@ -17,7 +17,7 @@ from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
 from kybern.admin.compose.execute.objects import Apply
 from kybern.api.helpers.ingress_annotations import NGINX
 from kybern.api.helpers.ingress_order import is_guarded
-from kybern.api.resources import INGRESSES, SECRETS, SERVICES
+from kybern.api.resources import DEPLOYMENTS, INGRESSES, SECRETS, SERVICES
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import open_shop, up_options
 
@@ -169,3 +169,32 @@ async def test_false_names_what_is_left_of_a_password_that_was_added_by_hand(tmp
         assert "by hand" not in shop.said
         await up(shop, {**PROTECTED, "password": False})
         assert f"annotate ingress/a.test {NGINX}auth-type-`" in shop.said
+
+
+@pytest.mark.parametrize(
+    ("earlier", "is_kept"),
+    [("[ADMIN_PASSWORD]", True), ("{ADMIN_PASSWORD: ''}", True), ("[]", False)],
+    ids=["unset", "empty", "not in the file"],
+)
+async def test_a_rollback_keeps_a_secret_variable_that_had_no_value(tmp_path, monkeypatch, earlier, is_kept):
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply(f"environment: {earlier}")
+        await shop.apply("environment: {ADMIN_PASSWORD: secret}, command: [newer]")
+        await shop.roll_back()
+        (container,) = shop.read(DEPLOYMENTS, "db")["spec"]["template"]["spec"]["containers"]
+        assert "args" not in container
+        assert any("valueFrom" in entry for entry in container.get("env", ())) == is_kept
+        assert shop.has(SECRETS, "db-environment") == is_kept
+
+
+async def test_a_rollback_does_not_widen_a_labels_list_of_addresses(tmp_path, monkeypatch):
+    labels = (
+        "expose: [80], labels: {traefik.http.routers.a.rule: 'Host(`a.test`)', traefik.http.routers.a.middlewares: m, "
+        "traefik.http.middlewares.m.ipallowlist.sourcerange: %s}"
+    )
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply(labels % "192.0.2.0/24")
+        await shop.apply(labels % "192.0.2.0/28")
+        await shop.roll_back()
+        annotations = shop.read(INGRESSES, "a.test")["metadata"]["annotations"]
+        assert annotations[f"{NGINX}allowlist-source-range"] == "192.0.2.0/28"

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from kybern.admin import reachability
 from kybern.admin.backups.restoring import side_effects
 from kybern.admin.backups.restoring.side_effects import SideEffect
+from kybern.admin.reachability import ways
 from kybern.api.helpers.backups import namespace_uids, recovery
 from kybern.api.helpers.imports import MOVED_OUT
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
@@ -31,10 +31,8 @@ MANAGER = "kybern-restore"
 IN_USE = "the namespace is in use"
 # A namespace that is in use has some of these, whatever was saved.
 SIGNS_OF_USE = (ROLE_BINDINGS, SECRETS, CONFIG_MAPS, PODS, PERSISTENT_VOLUME_CLAIMS)
-# What `without_side_effects` has to know of a namespace, whatever was saved.
-AT_RISK = tuple(
-    each for each in BUILT_IN if each.kind in (*reachability.KINDS, "CronJob") and each.group != "extensions"
-)
+# What `find_side_effects` has to know of a namespace, whatever was saved.
+AT_RISK = tuple(each for each in BUILT_IN if each.kind in (*ways.KINDS, "CronJob") and each.group != "extensions")
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,23 +131,27 @@ def of_objects(
     return Plan(objects, missing, needed, withheld)
 
 
-def without_side_effects(plan: Plan, live: Live, backup: str, is_asked_for: Callable[[Stored], bool]) -> Plan:
-    """Return the plan without the objects that would harm what runs in the namespace, nor those that they control.
+def find_side_effects(plan: Plan, live: Live, is_own: Callable[[Document], bool]) -> list[SideEffect]:
+    """Return the missing objects that would harm what runs in the namespace.
 
-    A workload that an interrupted restore of this backup has created needs no protection from the rest of it. Otherwise
-    the second run would withhold every Ingress that the first one has not reached.
+    `is_own` tells the workloads that an interrupted run of the same command has created. They need no protection from
+    the rest of it, or the second run would withhold every Ingress that the first one has not reached.
     """
     # A custom resource may have the kind of a built-in one, such as Job, and quite other fields.
     known = {each.qualified for each in (*AT_RISK, PERSISTENT_VOLUME_CLAIMS)}
     saved, coming = ([each for each in some if _identity(each)[0] in known] for some in (plan.objects, plan.missing))
-    mark = recovery.RESTORED_FROM, backup
     present = [
         each
         for (resource, _), each in live.objects.items()
-        if resource in known
-        and not (each["kind"] in WORKLOAD_KINDS and namespace_objects.lacks_relations(each, mark, MANAGER))
+        if resource in known and not (each["kind"] in WORKLOAD_KINDS and is_own(each))
     ]
-    effects = side_effects.find(saved, coming, present)
+    return side_effects.find(saved, coming, present)
+
+
+def without_side_effects(plan: Plan, live: Live, backup: str, is_asked_for: Callable[[Stored], bool]) -> Plan:
+    """Return the plan without the objects that would harm what runs in the namespace, nor those that they control."""
+    mark = recovery.RESTORED_FROM, backup
+    effects = find_side_effects(plan, live, lambda each: namespace_objects.lacks_relations(each, mark, MANAGER))
     harmful = [each for each in effects if not is_asked_for(each.stored)]
     away = {stored.key for stored in _with_controlled(plan.objects, [each.stored for each in harmful])}
     objects, missing = ([stored for stored in some if stored.key not in away] for some in (plan.objects, plan.missing))

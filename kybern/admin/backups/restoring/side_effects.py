@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
-from kybern.admin import reachability
+from kybern.admin.reachability.gains import find_gains
 from kybern.backups.cluster_state import Stored
 from kybern.claims.users import WORKLOAD_KINDS, User, has_ended, users_in
 from kybern.document import Document
@@ -56,6 +56,6 @@ def _second_writers(
 def _openings(coming: Sequence[Stored], live: Collection[Document]) -> Iterator[SideEffect]:
     by_name = {(stored.document["kind"], stored.name): stored for stored in coming}
     running = {each["metadata"]["name"] for each in live if each["kind"] in WORKLOAD_KINDS}
-    for gain in reachability.find_gains(live, [*live, *(stored.document for stored in coming)]):
+    for gain in find_gains(live, [*live, *(stored.document for stored in coming)]):
         if gain.way.workload in running and (stored := by_name.get(gain.way.through)) is not None:
             yield SideEffect(stored, f"{gain.way.workload} would be {gain}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from kybern.admin.compose.ownership import Document, is_applied, is_labelled
-from kybern.admin.reachability import rules_of_namespace
+from kybern.admin.reachability.ways import rules_of_namespace
 from kybern.api.errors import StatusError
 from kybern.client.objects import ObjectsClient
 

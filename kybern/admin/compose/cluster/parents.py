@@ -16,7 +16,7 @@ from kybern.admin.compose.convert.https.ingresses import secrets_of
 from kybern.admin.compose.convert.https.routes import STATED
 from kybern.admin.compose.mounted import COPY_PREFIX, Kind, Parent, Record
 from kybern.admin.compose.ownership import Document, is_labelled
-from kybern.admin.reachability import rules_of_namespace
+from kybern.admin.reachability.ways import rules_of_namespace
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.admin.writers import is_stopped
 from kybern.api import wellknown

@@ -128,8 +128,13 @@ class State:
         record = msgspec.structs.replace(record, hostnames=self._last_hostnames() | record.hostnames)
         return Mounted(
             sizes, services, record, is_unrecorded, unfilled, filled,
-            of_neighbours=self.of_neighbours, last_workloads=self.history.current.workloads,
+            of_neighbours=self.of_neighbours, last_workloads=self._last_workloads(),
         )  # fmt: skip
+
+    def _last_workloads(self) -> list[Document]:
+        """After `down`, an apply of one service leaves the others out of its entry, so an earlier entry has those."""
+        entries = (self.history.previous, self.history.current)
+        return list({name_of(each)[1]: each for entry in entries for each in entry.workloads}.values())
 
     def _last_hostnames(self) -> dict[str, str]:
         """The record lacks Docker's host names after the rollback of a rename, or after an older client's `down`."""

@@ -48,6 +48,8 @@ class Workload:
     # The paths in the container at which the file mounts something of the host.
     binds: Sequence[str] = ()
     tasks: Sequence[Task] = ()
+    # By service, the secret variables that the file names and this computer lacks.
+    unset_variables: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
     @property
     def cron_jobs(self) -> list[Document]:
@@ -167,7 +169,8 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
             document = workload.build_workload(pods[name], awaited_end=name in ended, is_own_site=is_own_site)
             building.notes.leftovers(name, pods[name].fields, notes.SERVICE)
             tasks.check(pods[name], document, scheduled[name])
-            workloads[name] = Workload(document, after, pods[name].binds, scheduled[name])
+            unset = {pod.label: pod.unset_variables for pod in (pods[name], *pods[name].guests) if pod.unset_variables}
+            workloads[name] = Workload(document, after, pods[name].binds, scheduled[name], unset)
     claims.keep_sizes(building, storage)
     grouping.place_together(building, [each.document for each in workloads.values()])
     shared = [*building.objects.values(), *shared]

@@ -48,7 +48,10 @@ def without_tasks_of(original: Parent, service: str, scheduled: Sequence[Task], 
     for task in left_out:
         text = f"a copy does not run the task {task.name}; to have it run, give it another name in an override file"
         notes.add(service, tasks.FIELD, DataNote(text))
-    return [task for task in scheduled if task not in left_out]
+    own = [task for task in scheduled if task not in left_out]
+    for task in own:
+        notes.add(service, tasks.FIELD, DataNote(f"the task {task.name} is new since the copy, and runs in it too"))
+    return own
 
 
 def _is_bound(port: Mapping[str, object]) -> bool:

@@ -53,6 +53,8 @@ class ApplyOptions:
     with_dependencies: bool = True
     # Those among them for which everything is prepared, and whose workloads are neither created nor changed.
     idle: Sequence[str] = ()
+    # Whether those get their sites and published ports too.
+    publishes_idle: bool = False
     # Further services that run again if they have ended, as the named ones do.
     rerun: Sequence[str] = ()
     # ALWAYS is about the named services, and not about their dependencies.

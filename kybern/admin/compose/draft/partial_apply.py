@@ -58,6 +58,8 @@ class Scope:
     awaited: frozenset[str] = frozenset()
     # The services that have a workload, which the apply neither starts nor removes.
     untouched: frozenset[str] = frozenset()
+    # Whether the idle services get their sites and published ports.
+    publishes_idle: bool = False
 
     def covers(self, workload: Document) -> bool:
         """Whether the apply prepares what a workload needs."""
@@ -151,7 +153,38 @@ def spare_untouched(converted: ConvertedProject, state: State, scope: Scope) -> 
         # The policy of a network holds for all of its services. Only an `up` may change or remove it.
         networks = [name for name, each in state.owned.items() if name[0] == POLICY and not service_of(each)]
         result = _take_from_cluster(result, state, (), networks)
+    else:
+        result = replace(result, notes=[*result.notes, *_refuse_cutting_off(result, state, scope)])
     return _keep_contents(_keep_routes(result, state, scope), state, scope)
+
+
+def withhold_ways_in(converted: ConvertedProject, state: State, scope: Scope) -> ConvertedProject:
+    """Return the project without new sites and published ports for the service of a `run`.
+
+    They would lead to no pod now, so nobody would be told of them. But they would open the service once it is back.
+    """
+
+    def is_way_in(document: Document) -> bool:
+        if _is_route(document):
+            return backend_of(document) in scope.idle
+        return selected_by(document) in scope.idle and document["spec"].get("type", "ClusterIP") != "ClusterIP"
+
+    withheld = {name_of(each) for each in converted.shared if not scope.publishes_idle and is_way_in(each)}
+    return _take_from_cluster(converted, state, withheld, withheld & state.owned.keys()) if withheld else converted
+
+
+def _refuse_cutting_off(converted: ConvertedProject, state: State, scope: Scope) -> Iterator[Note]:
+    """A project's first policies admit the pods with a network's label, which the untouched services have not got."""
+    new = [each for each in converted.shared if each["kind"] == POLICY and not service_of(each)]
+    if not new or any(name[0] == POLICY and not service_of(each) for name, each in state.owned.items()):
+        return
+    running = (each for each in state.workloads if not is_stopped(each) and not has_ended(each))
+    if names := sorted(service for each in running for service in services_of(each) & scope.untouched):
+        text = (
+            f"the file now keeps other projects out, which would also keep {several(names)} from the services that "
+            "you have named. Apply the whole project with `kybern compose up -d`"
+        )
+        yield Note("", "networks", text, Weight.BLOCKS)
 
 
 def _keep_services_and_tasks(converted: ConvertedProject, state: State, services: Collection[str]) -> ConvertedProject:

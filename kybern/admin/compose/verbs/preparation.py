@@ -71,6 +71,7 @@ class Preparer:
             frozenset(map(naming.label, options.idle)),
             choose(with_dependencies=False) if options.recreate is Recreate.ALWAYS else frozenset(),
             options.recreate is Recreate.NEVER,
+            publishes_idle=options.publishes_idle,
         )
         is_whole = not options.services and not options.idle
         orphans = images_of(state.workloads).keys() - converted.services if is_whole or options.prune else set()

@@ -22,7 +22,7 @@ from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.observe import rollback_backups
 from kybern.admin.compose.observe.observation import Goal, has_recovered, observe
 from kybern.admin.compose.plan import failure, untouched
-from kybern.admin.compose.plan.guards import openings, restrictions
+from kybern.admin.compose.plan.guards import openings
 from kybern.admin.compose.plan.guards.demands import check_goal
 from kybern.admin.compose.plan.rollback import choose_target, plan_rollback
 from kybern.admin.compose.releases import state_machine
@@ -38,9 +38,7 @@ async def roll_back(session: Session, options: ApplyOptions, proof: untouched.Pr
     state, _ = await asyncio.gather(read_state(client), inspector.read_nodes())
     state.require_known_rules()
     target = choose_target(state, session.lock.journal, options)
-    revision, kept = restrictions.kept_in(target.revision, state)
-    revision, closed = openings.keep_closed(revision, state)
-    kept += closed
+    revision, kept = openings.keep_closed(target.revision, state)
     if revision != target.revision:
         target = replace(target, revision=revision, entry=replace(target.entry, packed=revision.pack()))
     restores = options.restore and not state_machine.is_restored(target.entry, state.workloads)

@@ -1,9 +1,11 @@
 """Who gains access to a workload when the objects of its namespace change."""
 
+from base64 import b64encode
+
 import pytest
 
 from kybern.admin.backups.restoring import side_effects
-from kybern.admin.reachability import find_gains
+from kybern.admin.reachability.gains import find_gains
 from kybern.backups.cluster_state import Stored
 
 NGINX = "nginx.ingress.kubernetes.io/"
@@ -32,6 +34,11 @@ def port(number, target, app="web", **spec):
     return document("Service", f"p{number}", {"type": "LoadBalancer", "selector": {"app": app}, "ports": ports, **spec})
 
 
+def users(*names):
+    lines = "\n".join(f"{name}:hash" for name in names)
+    return {"kind": "Secret", "metadata": {"name": "users"}, "data": {"auth": b64encode(lines.encode()).decode()}}
+
+
 def admitting(peer):
     return document("NetworkPolicy", "more", {"podSelector": {}, "ingress": [{"from": [peer]}]})
 
@@ -40,6 +47,9 @@ WEB = [workload(), document("Service", "web", {"selector": {"app": "web"}, "port
 LOCKED, ADMIN = site(annotations=PASSWORD), site(path="/admin", annotations=PASSWORD)
 ISOLATION = document("NetworkPolicy", "own", {"podSelector": {}, "ingress": [{"from": [{"podSelector": {}}]}]})
 FOR_OFFICE = port(8000, 80, loadBalancerSourceRanges=["192.0.2.0/24"])
+WIDER = {f"{NGINX}whitelist-source-range": "192.0.2.0/23"}
+STRIPPED = {f"{NGINX}rewrite-target": "/$1"}
+FURTHER = ", who include new users, passwords or addresses"
 NO_PASSWORD = ", without its password or login"
 
 
@@ -56,6 +66,24 @@ NO_PASSWORD = ", without its password or login"
         ([LOCKED], [port(8000, 3000)], f"open to everybody on port 8000{NO_PASSWORD}"),
         ([LOCKED], [LOCKED, port(2222, 22)], "open to everybody on port 2222"),
         ([FOR_OFFICE], [port(8000, 80)], "open to everybody on port 8000, without its list of addresses"),
+        ([LOCKED, site("www.test")], [site(), site("www.test")], f"open to everybody at shop.test{NO_PASSWORD}"),
+        ([LOCKED, site("www.test")], [site("new.test")], f"open to everybody at new.test{NO_PASSWORD}"),
+        ([LOCKED, site("*.test")], [site("*.test")], f"open to everybody at *.test{NO_PASSWORD}"),
+        (
+            [site(), ADMIN],
+            [site(), ADMIN, site(path="/api", annotations=STRIPPED)],
+            f"open to everybody at shop.test/api{NO_PASSWORD}",
+        ),
+        (
+            [LOCKED, users("ada")],
+            [LOCKED, users("ada", "bob")],
+            f"open to those who pass its password or login at shop.test{FURTHER}",
+        ),
+        (
+            [site(annotations=OFFICE)],
+            [site(annotations=WIDER)],
+            f"open to those who pass its list of addresses at shop.test{FURTHER}",
+        ),
         ([ISOLATION], [], "open to the pods of other namespaces"),
         ([ISOLATION], [ISOLATION, admitting({"namespaceSelector": {}})], "open to the pods of other namespaces"),
         ([ISOLATION], [admitting({"ipBlock": {"cidr": "0.0.0.0/0"}})], "open to the pods of other namespaces"),
@@ -70,6 +98,9 @@ def test_a_way_in_that_admits_more_clients_is_a_gain(before, after, gain):
     [
         ([site()], [site(), site("www.shop.test")]),
         ([site()], [LOCKED]),
+        ([LOCKED, users("ada", "bob")], [LOCKED, users("ada")]),
+        ([site(annotations=WIDER)], [site(annotations=OFFICE)]),
+        ([LOCKED, site("www.test")], [LOCKED, site("new.test")]),
         ([site()], [port(8000, 80)]),
         ([port(8000, 80)], [port(9000, 80)]),
         ([port(8000, 80)], [FOR_OFFICE]),

@@ -98,6 +98,8 @@ class PodBuilder:
     keeps: bool = False
     # The paths in the container at which the file mounts something of the host.
     binds: list[str] = field(default_factory=list)
+    # The secret variables that the file names and this computer lacks.
+    unset_variables: list[str] = field(default_factory=list)
     # Whether it writes to a node's folder.
     writes_to_host: bool = False
     # Whether it has a restriction that cannot be converted, so that it must not run.

@@ -22,7 +22,7 @@ from kybern.admin.compose.plan.guards import (
     renewal,
     restrictions,
 )
-from kybern.admin.reachability import Gain
+from kybern.admin.reachability.gains import Comparison
 from kybern.claims.users import has_ended
 
 
@@ -45,7 +45,7 @@ class Demands:
     # The workloads and tasks that earlier operations of the plan stop.
     stopped: Collection[ObjectName] = ()
     # The access that the changes open, which the user is told of.
-    gains: Sequence[Gain] = ()
+    gains: Sequence[Comparison] = ()
 
     @property
     def changed_workloads(self) -> set[str]:
@@ -79,12 +79,12 @@ def check_goal(goal: Goal, seen: Observed) -> Demands:
     if goal.inheritance is not None:
         demands.inherited = protections.from_parent(converted, goal.state, goal.inheritance.state) | demands.inherited
     states = [goal.state, *([goal.inheritance.state] if goal.inheritance is not None else [])]
-    demands.notes += restrictions.notes(converted, states, goal.mounted.renamed, demands.inherited)
+    demands.notes += restrictions.note_left_by_hand(converted, goal.state)
     if removed or any(step.changes for step in demands.steps.values()):
-        demands.gains = openings.find_in_apply(
+        demands.gains, refusals = openings.judge_apply(
             converted, states, goal.mounted.renamed, demands.inherited, removed=removed, spared=set(goal.spared)
         )
-        demands.notes += openings.refuse_ways_around(demands.gains, converted)
+        demands.notes += refusals
     require_no_blockers(demands.notes, strict=options.strict)
     return demands
 

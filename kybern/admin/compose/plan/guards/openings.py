@@ -23,14 +23,17 @@ from kybern.admin.compose.draft import keeping
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.observe.added_by_hand import Protection, added_to
 from kybern.admin.compose.ownership import Document
-from kybern.admin.reachability import Door, Gain, Guard, address_of, find_gains
+from kybern.admin.compose.plan.guards import lacked_secrets, restrictions
+from kybern.admin.reachability.gains import Comparison, find_gains
+from kybern.admin.reachability.guards import Guard
+from kybern.admin.reachability.ways import Door, address_of
 from kybern.api.helpers.docker_network import LOCALHOST
 from kybern.api.helpers.ingress_annotations import in_maintenance
 
 _FIELDS = {Door.SITE: "https", Door.PORT: "ports", Door.PODS: "networks"}
 
 
-def find_in_apply(
+def judge_apply(
     converted: ConvertedProject,
     states: Sequence[State],
     renamed: Mapping[str, str],
@@ -38,10 +41,11 @@ def find_in_apply(
     *,
     removed: Collection[ObjectName],
     spared: Collection[ObjectName],
-) -> list[Gain]:
-    """Return the gains of an apply, which leaves the `spared` objects as they are.
+) -> tuple[list[Comparison], list[Note]]:
+    """Return the gains of an apply, and a blocking note for each that the file has not clearly asked for.
 
-    The first of the `states` is the project's, and a second one its parent's.
+    The apply leaves the `spared` objects as they are. The first of the `states` is the project's, and a second
+    one its parent's.
     """
     state = states[0]
     after = {name: document for name, document in state.owned.items() if name not in removed}
@@ -52,20 +56,31 @@ def find_in_apply(
         after[name] = {**document, "metadata": {**document["metadata"], "annotations": annotations}}
         if stored is not None and (ranges := stored.get("spec", {}).get("loadBalancerSourceRanges")):
             after[name] = {**after[name], "spec": {**document["spec"], "loadBalancerSourceRanges": ranges}}
-    before = _present(state) if state.workloads or len(states) == 1 else _present(states[-1])
-    gains = find_gains(before.values(), after.values(), renamed)
+    own, of_parent = _present(state), _present(states[-1])
     # The policy that lets a published port through opens nothing by itself.
-    return [gain for gain in gains if gain.way.through.kind != POLICY]
+    gains = find_gains((own if state.workloads else of_parent).values(), after.values(), renamed)
+    gains = [gain for gain in gains if gain.way.through.kind != POLICY]
+    # A route that an interrupted apply has removed still binds, and so does one of the project that this one copies.
+    routes = {**of_parent, **_routes_in(state.last_manifests), **own}
+    return gains, [*restrictions.refuse_losses(routes, after, renamed), *_refuse_ways_around(gains, converted)]
 
 
-def refuse_ways_around(gains: Sequence[Gain], converted: ConvertedProject) -> Iterator[Note]:
+def _routes_in(objects: Mapping[ObjectName, Document]) -> dict[ObjectName, Document]:
+    return {name: document for name, document in objects.items() if name[0] in ("Ingress", "Service", "Secret")}
+
+
+def _refuse_ways_around(gains: Sequence[Comparison], converted: ConvertedProject) -> Iterator[Note]:
     """Yield a blocking note for each port that takes the place of a restricted site.
 
     That is what a file for development does when its override for production was forgotten.
     """
     with_sites = {backend_of(each) for each in converted.shared if each["kind"] == "Ingress"}
     for gain in gains:
-        if gain.way.door is Door.PORT and gain.lost - {Guard.MAINTENANCE} and gain.way.workload not in with_sites:
+        if (
+            gain.way.door is Door.PORT
+            and gain.lost - {Guard.MAINTENANCE, Guard.RATE}
+            and gain.way.workload not in with_sites
+        ):
             text = (
                 f"it would lose its site, and be {gain}. If a file is missing from the command, add it with -f. "
                 "To open the service, first apply the site without its restrictions, or apply once without the port"
@@ -76,10 +91,15 @@ def refuse_ways_around(gains: Sequence[Gain], converted: ConvertedProject) -> It
 def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]:
     """Return an earlier revision that opens nothing, with a note for each way in that it loses.
 
-    Its routes must have the present restrictions already. Maintenance is no part of a release, so it stays as it is.
+    Maintenance is no part of a release, so it stays as it is.
     """
-    present = {**_still_to_open(state), **_present(state)}
-    revision, notes = _keep_maintenance(revision, [each for each in present.values() if each["kind"] == "Ingress"])
+    # An apply removes old routes and ports before it creates new ones. One that ends in between has closed nothing.
+    present = {**_routes_in(state.last_manifests if state.history.unfinished else {}), **_present(state)}
+    binding = {**_routes_in(state.last_manifests), **present}
+    revision, notes = restrictions.kept_in(revision, state, binding)
+    revision, closed = _keep_maintenance(revision, [each for each in present.values() if each["kind"] == "Ingress"])
+    revision, with_secrets = lacked_secrets.add_to(revision, present)
+    notes += (*closed, *with_secrets)
     gains = _gains_of(revision, present)
     if isolated := [gain for gain in gains if gain.way.door is Door.PODS and not gain.way.target]:
         revision = _keep_networks(revision, state, present)
@@ -89,12 +109,14 @@ def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]
             text = f"it is back on its node's network, and so {gain}"
             notes.append(Note(gain.way.workload, "network_mode", text, Weight.DATA))
         # A route that lacks a guard which was added by hand keeps that guard, or takes it over.
-        elif gain.way.door is Door.PORT or (gain.way.door is Door.SITE and not gain.lost):
+        elif (gain.way.door is Door.PORT and not gain.widened) or (gain.way.door is Door.SITE and not gain.outdone):
             revision = _keep_localhost(_close(revision, gain), gain.way.workload, state, present)
             notes.append(_note_closed(gain))
     for gain in (gain for gain in _gains_of(revision, present) if gain.way.through.kind == POLICY):
         revision = _close(revision, gain)
-    return revision, notes
+    # The requests of a route that was closed now go to a wider one, which may lack their restrictions.
+    revision, further = restrictions.kept_in(revision, state, binding)
+    return revision, list(dict.fromkeys((*notes, *further)))
 
 
 def _present(state: State) -> dict[ObjectName, Document]:
@@ -108,12 +130,6 @@ def _present(state: State) -> dict[ObjectName, Document]:
     return {**remembered, **state.owned}
 
 
-def _still_to_open(state: State) -> dict[ObjectName, Document]:
-    """An apply removes old routes and ports before it creates new ones. One that ends in between has closed nothing."""
-    manifests = state.last_manifests if state.history.unfinished else {}
-    return {name: document for name, document in manifests.items() if name[0] in ("Ingress", "Service")}
-
-
 def _keep_localhost(revision: Revision, service: str, state: State, present: Mapping[ObjectName, Document]) -> Revision:
     """A port that has been bound to 127.0.0.1 since stays so, or a proxy on the node would lose the service."""
     shared = {name_of(each): each for each in revision.shared}
@@ -124,11 +140,11 @@ def _keep_localhost(revision: Revision, service: str, state: State, present: Map
     return structs.replace(revision, shared=list(shared.values()))
 
 
-def _gains_of(revision: Revision, present: Mapping[ObjectName, Document]) -> list[Gain]:
+def _gains_of(revision: Revision, present: Mapping[ObjectName, Document]) -> list[Comparison]:
     return find_gains(present.values(), [*revision.shared, *revision.documents])
 
 
-def _note_closed(gain: Gain) -> Note:
+def _note_closed(gain: Comparison) -> Note:
     text = f"the earlier apply had it {gain}. That stays closed; to open it, apply a file that does"
     return Note(gain.way.workload, _FIELDS[gain.way.door], text, Weight.DATA)
 
@@ -182,7 +198,7 @@ def _keep_networks(revision: Revision, state: State, present: Mapping[ObjectName
     return structs.replace(revision, shared=list(shared.values()), workloads=workloads)
 
 
-def _close(revision: Revision, gain: Gain) -> Revision:
+def _close(revision: Revision, gain: Comparison) -> Revision:
     """Take a way in out of the object that opens it. An object that then opens nothing is left out."""
     way, shared = gain.way, []
     for document in revision.shared:

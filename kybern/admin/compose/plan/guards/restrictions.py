@@ -1,19 +1,21 @@
-"""Finds the requests that a restriction covers now, and that new routes would let through without it. Pure.
+"""Keeps the restrictions that a project's file has given its sites. Pure.
 
-An apply stops at such a gap, unless the file gives the restriction up with `false`. A rollback has no file, and must
-not stop, so it closes the gap.
+`kybern.admin.reachability` says which old routes have led to the pages of a new one. An apply stops if the new route
+lacks one of their restrictions, unless the file gives that up with `false`. A rollback has no file, and must not stop,
+so it gives the route their restrictions.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from msgspec import structs
 
-from kybern.admin.compose.cluster.objects import ObjectName, format_name, images_of, name_of
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.objects import ObjectName, format_name, name_of
 from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
@@ -25,27 +27,42 @@ from kybern.admin.compose.convert.https.ingresses import (
     place_of,
     restrictions_in,
 )
-from kybern.admin.compose.convert.https.routes import REDIRECT, RESTRICTIONS, STATED, Place
+from kybern.admin.compose.convert.https.routes import RESTRICTIONS, STATED, Place
 from kybern.admin.compose.convert.https.site_keys import FIELD
 from kybern.admin.compose.draft import keeping
 from kybern.admin.compose.notes import Note, Weight
-from kybern.admin.compose.observe import added_by_hand
-from kybern.admin.compose.observe.added_by_hand import Protection
+from kybern.admin.compose.observe.added_by_hand import added_to
 from kybern.admin.compose.ownership import Document, field_manager
+from kybern.admin.reachability.gains import compare
+from kybern.admin.reachability.guards import Guard
+from kybern.admin.reachability.ways import Door
 from kybern.api.helpers.ingress_annotations import NGINX
 from kybern.api.helpers.ingress_order import wildcard_of
 from kybern.formatting import kubectl
 
 _IDENTIFYING = {"password", "login"}
+# The keys of `x-kybern.https` that say whom a guard admits.
+_WIDENED_BY = {Guard.IDENTITY: "password", Guard.ADDRESSES: "allow"}
+
+Objects = Mapping[ObjectName, Document]
 
 
 @dataclass(frozen=True)
-class _Rule:
-    place: Place
-    service: str
-    # The annotations from the file, and those from elsewhere.
+class _Route:
+    """The restrictions of one Ingress, by the keys of `x-kybern.https`."""
+
+    # The annotations from the file, and those that others have added.
     applied: Mapping[str, str]
-    by_hand: Mapping[str, str] = field(default_factory=dict)
+    by_hand: Mapping[str, str]
+
+    @classmethod
+    def of(cls, ingress: Document) -> _Route:
+        metadata = ingress["metadata"]
+        project = metadata.get("labels", {}).get(naming.PROJECT, "")
+        by_hand = added_to(ingress, project).annotations if "managedFields" in metadata else {}
+        return cls(
+            {key: value for key, value in metadata.get("annotations", {}).items() if key not in by_hand}, by_hand
+        )
 
     @property
     def kinds(self) -> set[str]:
@@ -53,98 +70,35 @@ class _Rule:
 
     @property
     def stated(self) -> set[str]:
-        return set(self.applied.get(STATED, "").split(","))
+        return set(self.applied.get(STATED, "").split(",")) - {""}
 
 
-class _Rules:
-    """The routes that lead to services. A redirect shows nothing of one."""
-
-    def __init__(self, rules: Iterable[_Rule]) -> None:
-        self.all = [rule for rule in rules if REDIRECT not in rule.applied]
-        self.of_service: dict[str, list[_Rule]] = defaultdict(list)
-        self._of_host: dict[str, list[_Rule]] = defaultdict(list)
-        for rule in sorted(self.all, key=lambda rule: (-len(rule.place.path), not rule.place.exact)):
-            self.of_service[rule.service].append(rule)
-            self._of_host[rule.place.host].append(rule)
-
-    def serving(self, place: Place) -> _Rule | None:
-        return next((rule for rule in self._of_host.get(place.host, ()) if rule.place.covers(place)), None)
-
-    def answering(self, place: Place) -> _Rule | None:
-        return self.serving(place) or self.serving(place._replace(host=wildcard_of(place.host)))
-
-
-def _rule(ingress: Document, by_hand: Protection, renamed: Mapping[str, str]) -> _Rule:
-    service, annotations = backend_of(ingress), ingress["metadata"].get("annotations", {})
-    applied = {key: value for key, value in annotations.items() if key not in by_hand.annotations}
-    return _Rule(place_of(ingress), renamed.get(service, service), applied, by_hand.annotations)
-
-
-def _added(state: State) -> dict[ObjectName, Protection]:
-    return {name: added_by_hand.added_to(stored, state.project) for name, stored in state.owned.items()}
-
-
-def _present(state: State, renamed: Mapping[str, str]) -> list[_Rule]:
-    """After `down`, only the history has the routes."""
-    added, documents = _added(state), {**state.last_manifests, **state.owned}
-    return [_rule(d, added.get(name, Protection()), renamed) for name, d in documents.items() if name[0] == "Ingress"]
-
-
-def _earlier(rule: _Rule, old: _Rules, new: _Rules, services: Collection[str]) -> list[_Rule]:
-    """The old rules of a rule's service. One that had none may be another's new name, or a proxy in front of it."""
-    if rule.service in old.of_service:
-        return old.of_service[rule.service]
-    ended = [each for each in old.all if each.service not in new.of_service]
-    replaced = {each.service for each in ended if new.answering(each.place) in new.of_service[rule.service]}
-    return [each for each in ended if (each.service in replaced if replaced else each.service not in services)]
-
-
-def _successions(old: _Rules, new: _Rules, services: Collection[str]) -> Iterator[tuple[Place, _Rule, list[_Rule]]]:
-    """Each place where a rule begins or has begun, its new rule, and the old rules that have led to the same."""
-    for rule in new.all:
-        earlier = _earlier(rule, old, new, services)
-        begun = [each.place for each in earlier]
-        places = dict.fromkeys([rule.place, *(each._replace(host=rule.place.host) for each in begun), *begun])
-        for place in (place for place in places if new.answering(place) is rule):
-            here = old.serving(place)
-            if here is not None and here in earlier:
-                yield place, rule, [here]
-                continue
-            same = [each for each in earlier if old.serving(place._replace(host=each.place.host)) is each] or earlier
-            # What stays open on another host is not revealed by this one.
-            is_open = any(not each.kinds and new.serving(each.place) is not None for each in same)
-            yield place, rule, [*([] if is_open else same), *([here] if here and place == rule.place else [])]
-
-
-def notes(
-    converted: ConvertedProject,
-    states: Sequence[State],
-    renamed: Mapping[str, str],
-    inherited: Mapping[ObjectName, Protection],
-) -> list[Note]:
-    """A blocking note for each gap. The first of the `states` is the project's, and a second one its parent's."""
-    added = {**_added(states[0]), **inherited}
-    ingresses = (each for each in converted.shared if each["kind"] == "Ingress")
-    new = _Rules(_rule(each, added.get(name_of(each), Protection()), {}) for each in ingresses)
-    old = _Rules(rule for state in states for rule in _present(state, renamed))
-    found = list(_left_by_hand(converted, states[0]))
-    for place, rule, sources in _successions(old, new, converted.services):
-        settled = rule.kinds | rule.stated | (_IDENTIFYING if rule.kinds & _IDENTIFYING else set())
-        for source in sources:
+def refuse_losses(before: Objects, after: Objects, renamed: Mapping[str, str]) -> list[Note]:
+    """Return a blocking note for each restriction that an apply takes from a site, unless the file says `false`."""
+    pairs, notes = set(), []
+    for gain in compare(before.values(), after.values(), renamed):
+        if gain.way.url is None or not gain.lost:
+            continue
+        route = _Route.of(after[gain.way.through])
+        settled = route.kinds | route.stated | (_IDENTIFYING if route.kinds & _IDENTIFYING else set())
+        for through in (each.through for each in gain.outdone if each.door is Door.SITE):
+            source = _Route.of(before[through])
             # Traefik's labels have no way to say `false`, so to remove one of them is enough.
-            binding = (source.kinds & source.stated) | restrictions_in(source.by_hand)
-            if lost := sorted(binding - settled):
+            lost = sorted(((source.kinds & source.stated) | restrictions_in(source.by_hand)) - settled)
+            if lost and (pair := (gain.way.through, through)) not in pairs:
+                pairs.add(pair)
+                place = Place(*gain.way.url)
                 lines = as_entry(place, {**source.applied, **source.by_hand}, lost)
                 off = ", ".join(f"{kind}: false" for kind in lost)
                 text = f"{place} would lose its {' and '.join(lost)}. Write `{lines}`, or with `{off}` to do without"
-                found.append(Note(rule.service, FIELD, text, Weight.BLOCKS))
-    return list(dict.fromkeys(found))
+                notes.append(Note(gain.way.workload, FIELD, text, Weight.BLOCKS))
+    return list(dict.fromkeys(notes))
 
 
-def _left_by_hand(converted: ConvertedProject, state: State) -> Iterator[Note]:
+def note_left_by_hand(converted: ConvertedProject, state: State) -> Iterator[Note]:
     """An apply removes no annotation that somebody else has set too, so the file does not tell the whole truth."""
     for ingress in (each for each in converted.shared if each["kind"] == "Ingress" and name_of(each) in state.owned):
-        rule, metadata = _rule(ingress, Protection(), {}), state.owned[name_of(ingress)]["metadata"]
+        rule, metadata = _Route.of(ingress), state.owned[name_of(ingress)]["metadata"]
         others = (
             e.get("fieldsV1", {}) for e in metadata["managedFields"] if e["manager"] != field_manager(state.project)
         )
@@ -155,31 +109,44 @@ def _left_by_hand(converted: ConvertedProject, state: State) -> Iterator[Note]:
         for kind in sorted(rule.stated & RESTRICTIONS.keys()):
             if keys := [f"{k}-" for k, v in left.items() if k in RESTRICTIONS[kind] or kind in restrictions_in({k: v})]:
                 command = kubectl(converted.namespace, "annotate", format_name(name_of(ingress)), *keys)
-                text = f"{rule.place} still has what was added by hand for `{kind}`. `{command}` removes that"
-                yield Note(rule.service, FIELD, text, Weight.DATA)
+                text = f"{place_of(ingress)} still has what was added by hand for `{kind}`. `{command}` removes that"
+                yield Note(backend_of(ingress), FIELD, text, Weight.DATA)
 
 
-def kept_in(revision: Revision, state: State) -> tuple[Revision, list[Note]]:
-    """An earlier revision with the restrictions, passwords and certificates that the file has brought since."""
-    shared = {name_of(each): each for each in revision.shared}
-    ingresses = {place_of(each): each for each in revision.shared if each["kind"] == "Ingress"}
-    new = _Rules(_rule(each, Protection(), {}) for each in ingresses.values())
-    old = _Rules(replace(rule, by_hand={}) for rule in _present(state, {}))
-    found = []
-    for place, rule, sources in _successions(old, new, images_of(revision.documents)):
-        annotations = _with_restrictions(rule, sources)
+def kept_in(revision: Revision, state: State, present: Objects) -> tuple[Revision, list[Note]]:
+    """Return an earlier revision with the restrictions, passwords and certificates of the `present` objects."""
+    earlier = {name_of(each): each for each in revision.shared}
+    shared, found = dict(earlier), []
+    # By Ingress, the annotations of the places that it is divided into.
+    decided = defaultdict[ObjectName, dict[Place, Mapping[str, str]]](dict)
+    for comparison in compare(present.values(), [*revision.shared, *revision.documents], {}):
+        way, rivals = comparison.way, {each.through: each for each in comparison.rivals if each.door is Door.SITE}
+        if way.url is None:
+            continue
+        place, ingress = Place(*way.url), earlier[way.through]
+        sources, route = [_Route.of(present[name]) for name in rivals], _Route.of(ingress)
+        # What stays open on another host is not revealed by this one.
+        if not comparison.outdone and len(sources) > 1 and not all(each.kinds for each in sources):
+            sources = []
+        annotations = _with_restrictions(route, sources, {_WIDENED_BY[guard] for guard in comparison.widened})
+        # Wider places come first. One that differs from them needs a rule of its own, be it an open one.
+        if place != place_of(ingress) and annotations == _in_force(place, decided[way.through]):
+            continue
+        # A place to which nothing leads now is going to be closed, so it stands in for no narrower one.
+        decided[way.through] |= {} if comparison.is_first else {place: annotations}
+        if comparison.is_first and place != place_of(ingress):
+            continue
         changed = {}
-        # A path that is open below a restricted one needs a rule of its own too.
-        if annotations != rule.applied or (place != rule.place and any(each.stated - {""} for each in sources)):
-            ingress = moved(ingresses[rule.place], place, annotations)
-            changed[name_of(ingress)] = ingress
+        if annotations != route.applied or place != place_of(ingress):
+            changed["Ingress", place.ingress] = moved(ingress, place, annotations)
         name = ("Secret", annotations.get(f"{NGINX}auth-secret", ""))
-        if (name not in shared or STATED in annotations) and (secret := _secret(state, name)) is not None:
+        is_kept = name not in earlier or STATED in annotations or Guard.IDENTITY in comparison.widened
+        if is_kept and (secret := _secret(state, name)) is not None:
             changed[name] = secret
         if any(shared.get(name) != document for name, document in changed.items()):
             shared |= changed
             text = f"{place} keeps its present restrictions and passwords. To change them, edit the file and apply it"
-            found.append(Note(rule.service, "https", text, Weight.DATA))
+            found.append(Note(way.workload, "https", text, Weight.DATA))
     for name, secret in _renewed_certificates(shared, state):
         shared[name] = secret
         found.append(Note("", format_name(name), "it keeps the present certificate", Weight.DATA))
@@ -203,14 +170,22 @@ def _renewed_certificates(
     return renewed
 
 
-def _with_restrictions(rule: _Rule, sources: Sequence[_Rule]) -> dict[str, str]:
-    annotations = dict(rule.applied)
+def _in_force(place: Place, decided: Mapping[Place, Mapping[str, str]]) -> Mapping[str, str] | None:
+    """Return the annotations of the rule that would get a place's requests."""
+    for host in (place.host, wildcard_of(place.host)):
+        if covering := [each for each in decided if each.covers(place._replace(host=host))]:
+            return decided[max(covering, key=lambda each: len(each.path))]
+    return None
+
+
+def _with_restrictions(route: _Route, sources: Sequence[_Route], widened: Collection[str]) -> dict[str, str]:
+    annotations = dict(route.applied)
     for source in sources:
-        # The value of a label goes back with the rest of the service.
-        for kind in source.kinds - (rule.kinds - source.stated):
+        # The value of a label goes back with the rest of the service, unless it admits further clients.
+        for kind in restrictions_in(source.applied) - (route.kinds - source.stated).difference(widened):
             annotations = {key: value for key, value in annotations.items() if key not in RESTRICTIONS[kind]}
             annotations |= {key: value for key, value in source.applied.items() if key in RESTRICTIONS[kind]}
-    if stated := rule.stated.union(*(each.stated for each in sources)) - {""}:
+    if stated := route.stated.union(*(each.stated for each in sources)):
         annotations[STATED] = ",".join(sorted(stated))
     return annotations
 

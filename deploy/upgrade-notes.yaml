@@ -33,6 +33,11 @@ before-0.6:
     do: name those objects with `--only`
     else: they [stay away](backups.md#restoring-a-namespace), with a warning
     ask: [backups]
+  - id: import-refuses-side-effects
+    if: a script that imports an export into a namespace where the same workloads run under other names
+    do: import it into another namespace, or take the files that the message names out of the export
+    else: the import [stops](moving.md#import-a-namespace) if it would open one of them, or write to its claim
+    ask: [backups]
   - id: compose-images-of-another-architecture
     if: Compose images for another architecture than their nodes have, and no emulator there
     do: build them for the nodes

@@ -1,19 +1,19 @@
-"""Converts Compose files to Kubernetes manifests, and applies them. The conversion only reads the project's files.
+"""Converts Compose files to Kubernetes manifests, and applies them. docs/design/compose-plans.md follows a command.
 
-| module | what |
+The folders are the steps of a command. Each imports only those above it in this table.
+
+| folder | what |
 |---|---|
-| `load/yaml_tags.py`, `load/interpolation.py` | YAML as Compose reads it; `.env` files and `${VARIABLES}` |
-| `load/short_syntax.py`, `load/merge.py` | expanding short syntax; merging files |
-| `load/project.py` | loading a project: `include`, `extends`, profiles |
-| `load/fields.py`, `notes.py` | typed field access; notes on unconverted fields |
-| `naming.py` | names and labels of generated objects |
-| `convert/service/container.py`, `convert/service/workload.py` | a service's pods, and what runs them |
-| `convert/service/networks.py` | service names and published ports |
-| `storage/`, `mounted.py` | what folders and volumes become; the record of that |
-| `convert/conversion.py` | the whole conversion |
-| `cluster/`, `images/`, `drafting/`, `applying/` | what the cluster has, and what an apply would do to it |
-| `plans/`, `operations/`, `execute/session.py` | deciding on a sequence of operations, and executing it |
-| `verbs/up.py`, `verbs/rollback.py`, `verbs/` | the commands |
+| `load/` | reads the files into a project: YAML, variables, short syntax, `include` and `extends` |
+| `convert/` | turns a project into manifests and notes, without a cluster |
+| `cluster/` | reads and writes what the cluster has of a project: its objects, its records and its lock |
+| `images/` | builds, pushes and inspects the images, and names them by their digests |
+| `draft/` | fits the manifests to what runs, so that unchanged and unnamed services stay as they are |
+| `releases/` | decides which releases have worked, and to which one a rollback returns |
+| `observe/` | finds out what the manifests would meet, in the cluster and on this computer |
+| `execute/` | has the operations of plans, and the session that runs them |
+| `plan/` | puts the guards before a goal, and orders the operations. It awaits nothing |
+| `verbs/` | takes each command through these steps |
 
-Kubernetes has no counterpart of its own; the nearest is Kompose.
+The modules beside them are shared by most steps. Kubernetes has no counterpart of its own; the nearest is Kompose.
 """

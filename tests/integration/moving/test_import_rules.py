@@ -196,3 +196,18 @@ async def test_a_repeated_import_gives_no_revoked_role_back(site, out, exists, s
     await site.world.client.delete(ROLE_BINDINGS, "ada", "shop")
     assert "the namespace is in use: rolebinding/ada" in await import_into(site, out, "shop")
     assert site.world.client.read(ROLE_BINDINGS, "ada", "shop") is None
+
+
+async def test_an_import_that_would_open_a_running_workload_changes_nothing(site, out):
+    labels = {"app": "db"}
+    template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "db", "image": "db"}]}}
+    database = {"metadata": {"name": "db"}, "spec": {"selector": {"matchLabels": labels}, "template": template}}
+    spec = {"type": "NodePort", "selector": labels, "ports": [{"port": 5432}]}
+    write_export(out, SETTINGS, {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "old"}, "spec": spec})
+    await site.namespace("used")
+    await make(site.world, resources.DEPLOYMENTS, database, "used")
+
+    with pytest.raises(UserError, match="with service/old, db would be open to everybody on port 5432"):
+        await import_into(site, out, "used")
+    assert site.world.client.read(resources.CONFIG_MAPS, "settings", "used") is None
+    assert "imported 2 objects" in await import_into(site, out, "new")

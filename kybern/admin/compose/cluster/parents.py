@@ -148,10 +148,7 @@ async def read(client: ProjectClient, own: State, asked: Parent, left_behind: Co
     ingresses = (each for (kind, _), each in {**state.last_manifests, **state.owned}.items() if kind == "Ingress")
     hosts = {rule.get("host", "") for each in ingresses for rule in each["spec"].get("rules", ())}
     parent = structs.replace(asked, phase="filling", claims=tuple(claims), hosts=tuple(sorted(hosts)))
-    tasks = sorted(name for kind, name in {**state.last_manifests, **state.owned} if kind == CRON_JOB)
-    # The copy of a copy lacks the same tasks.
-    tasks += state.record.original.tasks if state.record.original else ()
-    parent = structs.replace(parent, tasks=tuple(tasks) if asked.is_copy else ())
+    parent = structs.replace(parent, tasks=_tasks_of(state) if asked.is_copy else ())
     has_files = known is not None and _is_at_rest(state, known, claims) and _has_volumes(own, claims)
     parent = structs.replace(parent, must_refill=not has_files and not own.claims.keys().isdisjoint(claims))
     present, inherited = await _namespace_rules(client), await _namespace_rules(other)
@@ -160,6 +157,26 @@ async def read(client: ProjectClient, own: State, asked: Parent, left_behind: Co
     rules = sorted(await _rules(other) - await _rules(client))
     is_repeated = known is None and state.record.renamed_to == heir
     return Inheritance(parent, state, stuck, strangers, by_hand, labels, annotations, rules, has_files, is_repeated)
+
+
+def _tasks_of(state: State) -> tuple[str, ...]:
+    """Return the CronJobs that a copy of a project lacks. The copy of a copy lacks the original's too."""
+    own = sorted(name for kind, name in {**state.last_manifests, **state.owned} if kind == CRON_JOB)
+    return (*own, *(state.record.original.tasks if state.record.original else ()))
+
+
+async def with_originals_tasks(client: ProjectClient, own: State) -> State:
+    """Return the state of a copy that also lacks the tasks which its original has got since. Raises StatusError."""
+    if (original := own.record.original) is None or original.phase:
+        return own
+    try:
+        tasks = _tasks_of(await read_state(client_of(client, original)))
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        return own
+    parent = structs.replace(original, tasks=tuple(dict.fromkeys((*original.tasks, *tasks))))
+    return own if parent == original else replace(own, inherited=structs.replace(own.record, parent=parent))
 
 
 async def read_original(client: ProjectClient, own: State, shared: Sequence[Document]) -> Inheritance | None:

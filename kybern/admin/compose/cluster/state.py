@@ -50,7 +50,7 @@ class State:
     # As `Mounted.of_neighbours`.
     of_neighbours: Mapping[str, str] = field(default_factory=dict)
     namespace: str = ""
-    # Takes the place of the stored record while an apply brings the data of another project.
+    # Takes the place of the stored record where that has to know more of the project's parent.
     inherited: Record | None = None
     # Other objects that were read along with these, which spares a later round trip.
     others: Mapping[ObjectName, Document] = field(default_factory=dict)

@@ -50,7 +50,9 @@ def without_tasks_of(original: Parent, service: str, scheduled: Sequence[Task], 
         notes.add(service, tasks.FIELD, DataNote(text))
     own = [task for task in scheduled if task not in left_out]
     for task in own:
-        notes.add(service, tasks.FIELD, DataNote(f"the task {task.name} is new since the copy, and runs in it too"))
+        notes.add(
+            service, tasks.FIELD, DataNote(f"the task {task.name} runs in this copy, because the original lacks it")
+        )
     return own
 
 

@@ -61,6 +61,8 @@ class Preparer:
             settings = replace(settings, parents_workloads=inheritance.workloads)
             if inheritance.parent.phase and not inheritance.parent.is_copy:
                 settings = replace(settings, https=settings.https.on_top_of(inheritance.state.owned))
+        else:
+            state = await parents.with_originals_tasks(client, state)
         settings = renames.on_top_of(replace(settings, policy=options.policy), state, project, options.renames)
         converted = convert(project, settings, namespace)
         if inheritance is None:

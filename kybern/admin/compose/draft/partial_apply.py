@@ -167,6 +167,8 @@ def withhold_ways_in(converted: ConvertedProject, state: State, scope: Scope) ->
     def is_way_in(document: Document) -> bool:
         if _is_route(document):
             return backend_of(document) in scope.idle
+        if document["kind"] == POLICY:
+            return service_of(document) in scope.idle and "ingress" in document["spec"]
         return selected_by(document) in scope.idle and document["spec"].get("type", "ClusterIP") != "ClusterIP"
 
     withheld = {name_of(each) for each in converted.shared if not scope.publishes_idle and is_way_in(each)}

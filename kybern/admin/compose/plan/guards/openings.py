@@ -122,11 +122,13 @@ def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]
 def _present(state: State) -> dict[ObjectName, Document]:
     """After `down`, only the history says how the services were reached."""
     running = {name for _, name in map(name_of, state.workloads)}
-    remembered = {
-        name: document
-        for name, document in state.last_manifests.items()
-        if not running or ((service_of(document) or name[1]) not in running and name[0] not in ("Ingress", POLICY))
-    }
+
+    def is_down(document: Document) -> bool:
+        if document["kind"] == "Ingress":
+            return backend_of(document) not in running
+        return document["kind"] != POLICY and (service_of(document) or name_of(document)[1]) not in running
+
+    remembered = {name: each for name, each in state.last_manifests.items() if not running or is_down(each)}
     return {**remembered, **state.owned}
 
 

@@ -1,7 +1,11 @@
-"""Deletes conntrack entries that would keep UDP clients on an endpoint that is gone.
+"""Deletes conntrack entries that would keep clients on an endpoint that is gone.
 
 The kernel translates a known flow as it did its first packet, regardless of the current rules. TCP connections end by
 themselves, but a UDP client that keeps its source port would never reach another endpoint.
+
+The API's connections are the exception among those of TCP. A watch sends nothing, so on a master without power it
+would wait until TCP keepalive gives up, which takes minutes, or for ever. Kubernetes' clients notice by HTTP/2 pings,
+which our API does not speak. So the connections to a master that has left the Service are ended (`_provoke_reset`).
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ from typing import NamedTuple, Protocol
 
 from typing_extensions import override
 
+from kybern.api.helpers.machines import API_SERVICE
 from node.network.ipam import Address
 from node.network.linux.links import Links
 from node.network.linux.netlink import Netlink, NetlinkError
@@ -45,33 +50,41 @@ _PROTOCOL_SOURCE_PORT = 2
 _PROTOCOL_DESTINATION_PORT = 3
 _FILTER_ORIGINAL_FLAGS = 1
 _FILTER_REPLY_FLAGS = 2
+_FILTER_BY_DESTINATION = 1 << 1
 _FILTER_BY_PROTOCOL = 1 << 3
 _NESTED = 0x8000
 _TYPE_MASK = 0x3FFF
 _HEADER = struct.Struct("=IHHII")
 _ATTRIBUTE = struct.Struct("=HH")
+_TCP_SYN_ACK = 0x12
 
 
 class Flow(NamedTuple):
-    """A tracked flow: its destination and its endpoint. `original` identifies it in the kernel."""
+    """A tracked flow: its destination, its endpoint and its client. `original` identifies it in the kernel."""
 
     destination: Target
     endpoint: Target
     original: bytes
+    client: Target
 
 
 @dataclass
 class ExpectedFlows:
-    """The valid endpoints of the UDP ports of changed Services."""
+    """The valid endpoints of the UDP ports of changed Services, and of the API."""
 
     addresses: dict[Target, set[Target]] = field(default_factory=dict)
     node_ports: dict[int, set[Target]] = field(default_factory=dict)
+    # The masters behind each TCP port of the API's Service, if that has changed.
+    masters: dict[Target, set[Target]] = field(default_factory=dict)
 
     def add(self, route: PortRoute, *, gone: bool = False) -> None:
         """Note a route of a Service; one that is gone leads nowhere.
 
         An endpoint that ends keeps the clients that it has for as long as it serves, as with TCP.
         """
+        # Without any master in the Service, the connections that there are may be the only ones that work.
+        if _is_api(route) and route.internal and not gone:
+            self.masters |= {Target(address, route.port): set(route.internal) for address in route.cluster_ips}
         if not route.carries_udp:
             return
         inside = set() if gone else {*route.internal, *route.terminating}
@@ -93,7 +106,16 @@ class ExpectedFlows:
         return allowed is not None and flow.endpoint not in allowed
 
     def __bool__(self) -> bool:
-        return bool(self.addresses or self.node_ports)
+        return bool(self.addresses or self.node_ports or self.masters)
+
+
+def has_lasting_flows(route: PortRoute) -> bool:
+    """Whether a route's flows would stay with an endpoint that is gone."""
+    return route.carries_udp or _is_api(route)
+
+
+def _is_api(route: PortRoute) -> bool:
+    return route.service == API_SERVICE and route.protocol == "tcp"
 
 
 class Conntrack(Protocol):
@@ -127,56 +149,101 @@ class KernelConntrack(Conntrack):
 
 
 def _clear_stale(expected: ExpectedFlows) -> int:
+    with Netlink(_NETLINK_NETFILTER) as netlink:
+        forgotten = _forget_udp_flows(netlink, expected) if expected.addresses or expected.node_ports else 0
+        return forgotten + sum(_end_connections(netlink, *entry) for entry in expected.masters.items())
+
+
+def _forget_udp_flows(netlink: Netlink, expected: ExpectedFlows) -> int:
     links = Links()
     try:
         own = links.own_addresses()
     finally:
         links.close()
-    with Netlink(_NETLINK_NETFILTER) as netlink:
-        stale = [flow for flow in udp_flows(netlink) if expected.is_stale(flow, own.__contains__)]
-        for flow in stale:
-            _delete(netlink, flow)
+    stale = [flow for flow in _flows(netlink, socket.IPPROTO_UDP) if expected.is_stale(flow, own.__contains__)]
+    for flow in stale:
+        _delete(netlink, flow)
     if stale:
         log.info("forgot %d UDP flows to endpoints that are gone", len(stale))
     return len(stale)
 
 
-def udp_flows(netlink: Netlink) -> Iterator[Flow]:
-    """Every tracked UDP flow of IPv4."""
+def _end_connections(netlink: Netlink, service: Target, masters: set[Target]) -> int:
+    flows = _flows(netlink, socket.IPPROTO_TCP, service.address)
+    stale = [flow for flow in flows if flow.destination == service and flow.endpoint not in masters]
+    if not stale:
+        return 0
+    with socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as raw:
+        for flow in stale:
+            _delete(netlink, flow)
+            _provoke_reset(raw, service, flow.client)
+    log.info("ended %d connections to masters that have left the API's Service", len(stale))
+    return len(stale)
+
+
+def _provoke_reset(raw: socket.socket, service: Target, client: Target) -> None:
+    """End a connection whose conntrack entry was just deleted, without entering the network of its pod.
+
+    A client accepts a reset only with the right sequence number, which this host does not know. But it answers any SYN
+    with an ACK that has the number (RFC 5961). That ACK begins a new flow, which leads to a master that is up, and
+    this master resets the connection because it does not know it. The packet is a SYN-ACK because conntrack makes no
+    entry for a stray one. With an entry, the client's ACK would count as a reply, and would not be translated.
+    """
+    addresses = service.address.packed + client.address.packed
+    segment = struct.pack("!HHIIBBH", service.port, client.port, 0, 0, 5 << 4, _TCP_SYN_ACK, 0)
+    checksum = _checksum(addresses + struct.pack("!HH", socket.IPPROTO_TCP, 20) + segment)
+    # The kernel fills in the length, the id and the checksum of the IP header.
+    header = struct.pack("!BBHHHBBH", 0x45, 0, 0, 0, 0, 64, socket.IPPROTO_TCP, 0) + addresses
+    try:
+        raw.sendto(header + segment + struct.pack("!HH", checksum, 0), (str(client.address), 0))
+    except OSError as error:
+        # Its pod may be gone. If not, the connection ends with the next packet that the client sends.
+        log.info("the API's client %s cannot be told that its master is gone: %s", client, error)
+
+
+def _checksum(data: bytes) -> int:
+    """The Internet checksum (RFC 1071) of an even number of bytes."""
+    return -int.from_bytes(data) % 0xFFFF
+
+
+def _flows(netlink: Netlink, protocol: int, destination: Address | None = None) -> Iterator[Flow]:
+    """The tracked IPv4 flows of a protocol. Those to other addresses than `destination` may be left out."""
 
     def encode(sequence: int) -> bytes:
-        protocol = _attribute(_PROTOCOL_NUMBER, bytes([socket.IPPROTO_UDP]))
-        original = _nested(_TUPLE_ORIGINAL, _nested(_TUPLE_PROTOCOL, protocol))
+        original, by = _nested(_TUPLE_PROTOCOL, _attribute(_PROTOCOL_NUMBER, bytes([protocol]))), _FILTER_BY_PROTOCOL
+        if destination is not None:
+            original += _nested(_TUPLE_IP, _attribute(_IP_DESTINATION, destination.packed))
+            by |= _FILTER_BY_DESTINATION
         # Kernels since 5.8 leave out the rest themselves; older ones ignore the filter.
-        flags = _attribute(_FILTER_ORIGINAL_FLAGS, struct.pack("=I", _FILTER_BY_PROTOCOL))
+        flags = _attribute(_FILTER_ORIGINAL_FLAGS, struct.pack("=I", by))
         flags += _attribute(_FILTER_REPLY_FLAGS, struct.pack("=I", 0))
-        return _message(_GET, _REQUEST | _DUMP, sequence, original + _nested(_FILTER, flags))
+        return _message(_GET, _REQUEST | _DUMP, sequence, _nested(_TUPLE_ORIGINAL, original) + _nested(_FILTER, flags))
 
     for data in netlink.dump_raw("listing flows", encode):
-        flow = _parse(data)
+        flow = _parse(data, protocol)
         if flow is not None:
             yield flow
 
 
-def _parse(data: bytes) -> Flow | None:
+def _parse(data: bytes, protocol: int) -> Flow | None:
     attributes = _attributes(data, _HEADER.size + 4, len(data))
     original, reply = attributes.get(_TUPLE_ORIGINAL), attributes.get(_TUPLE_REPLY)
     if original is None or reply is None:
         return None
-    sent, answered = _tuple(original), _tuple(reply)
+    sent, answered = _tuple(original, protocol), _tuple(reply, protocol)
     if sent is None or answered is None:
         return None
     zone = attributes.get(_ZONE)
     identity = _nested(_TUPLE_ORIGINAL, original) + (_attribute(_ZONE, zone) if zone else b"")
-    return Flow(sent[1], answered[0], identity)
+    return Flow(sent[1], answered[0], identity, sent[0])
 
 
-def _tuple(data: bytes) -> tuple[Target, Target] | None:
-    """Sender and receiver of one direction; None when it is not UDP over IPv4."""
+def _tuple(data: bytes, number: int) -> tuple[Target, Target] | None:
+    """Sender and receiver of one direction; None when it is not that protocol over IPv4."""
     parts = _attributes(data, 0, len(data))
     ip = _attributes(parts.get(_TUPLE_IP, b""))
     protocol = _attributes(parts.get(_TUPLE_PROTOCOL, b""))
-    if protocol.get(_PROTOCOL_NUMBER, b"\0")[0] != socket.IPPROTO_UDP:
+    if protocol.get(_PROTOCOL_NUMBER, b"\0")[0] != number:
         return None
     source, destination = ip.get(_IP_SOURCE), ip.get(_IP_DESTINATION)
     if source is None or destination is None:

@@ -24,7 +24,7 @@ from node.network.linux.commands import offload
 from node.network.local_pods import LocalPods
 from node.network.problems import ObjectProblems
 from node.network.rule_sync import Quarantine, RuleSyncLoop
-from node.proxy.conntrack import Conntrack, ExpectedFlows
+from node.proxy.conntrack import Conntrack, ExpectedFlows, has_lasting_flows
 from node.proxy.host_ports import has_host_ports, owner_of, pod_of
 from node.proxy.interface import RoutingBackend, RoutingError
 from node.proxy.model import PortRoute, entries_of
@@ -86,8 +86,8 @@ class Proxier:
         self._routes: dict[Key, tuple[PortRoute, ...]] = {}
         # Those that the packet filter has not accepted yet.
         self._unwritten: set[Key] = set()
-        # UDP routes that were changed, and whose flows were not cleared yet.
-        self._udp: dict[Key, set[PortRoute]] = {}
+        # Routes that were changed, and whose lasting flows were not cleared yet.
+        self._uncleared: dict[Key, set[PortRoute]] = {}
         informers.on_service_change(self._on_change)
         self._pods.on_change(self._on_pod)
         informers.nodes.on_change(lambda old, new: self.hosts_changed())
@@ -159,7 +159,7 @@ class Proxier:
             log.warning("service routing had been changed by somebody else: repaired %d places", repaired)
             # Flows that began without the rules were not translated, and would never be.
             for key, routes in self._routes.items():
-                self._note_udp(key, (), routes)
+                self._note_flows(key, (), routes)
 
     async def _check(self, keys: Sequence[Key]) -> None:
         await self._backend.check({key: self._routes[key] for key in keys})
@@ -211,7 +211,7 @@ class Proxier:
                 log.exception("service %s cannot be routed", key)
                 failed.add(key)
                 continue
-            self._note_udp(key, old, routes)
+            self._note_flows(key, old, routes)
             self._unwritten.add(key)
             if routes:
                 self._routes[key] = routes
@@ -233,31 +233,31 @@ class Proxier:
         addresses = (parse_address(node.internal_ip) for node in self._informers.nodes.all())
         return {address for address in addresses if address is not None} - self._tunnelled
 
-    def _note_udp(self, key: Key, old: tuple[PortRoute, ...], new: tuple[PortRoute, ...]) -> None:
-        changed = {route for route in (*old, *new) if route.carries_udp}
+    def _note_flows(self, key: Key, old: tuple[PortRoute, ...], new: tuple[PortRoute, ...]) -> None:
+        changed = {route for route in (*old, *new) if has_lasting_flows(route)}
         if changed:
-            self._udp.setdefault(key, set()).update(changed)
+            self._uncleared.setdefault(key, set()).update(changed)
 
     async def _clear_flows(self) -> None:
         """Call this after writing the rules, or a packet in between would recreate the old flow."""
-        if not self._udp:
+        if not self._uncleared:
             return
-        expected = await offload(sum(map(entries_of, self._udp.values())), self._expected_flows)
+        expected = await offload(sum(map(entries_of, self._uncleared.values())), self._expected_flows)
         try:
             await self._flows.clear_stale(expected)
         except OSError as error:
             # Tried again with the next change or full comparison.
-            log.warning("UDP flows to endpoints that are gone cannot be cleared: %s", error)
-            cause = f"UDP clients of Services may stay with pods that are gone: their flows cannot be cleared: {error}."
+            log.warning("flows to endpoints that are gone cannot be cleared: %s", error)
+            cause = f"Clients of UDP Services and of the API may stay with endpoints that are gone: {error}."
             step = on_node("load the kernel's module for that", "sudo modprobe nf_conntrack_netlink")
             problems().report(warning(reasons.UDP_FLOWS_STALE, cause, step), after=RESYNC_INTERVAL + 10)
             return
-        self._udp.clear()
+        self._uncleared.clear()
         problems().resolve(reasons.UDP_FLOWS_STALE)
 
     def _expected_flows(self) -> ExpectedFlows:
         expected = ExpectedFlows()
-        for key, changed in self._udp.items():
+        for key, changed in self._uncleared.items():
             for route in changed:
                 expected.add(route, gone=True)
             for route in self._routes.get(key, ()):

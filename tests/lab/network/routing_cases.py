@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import socket
+from contextlib import ExitStack
 from functools import partial
 
 import pytest
@@ -12,7 +14,34 @@ from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, Node, answers, re
 from tests.lab.network.routed import OUTSIDE, WEB, Services, reach
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
+API = "10.96.0.1"
 LOST = "somebody else"
+
+
+@pytest.mark.parametrize("in_pod", [True, False])
+def test_only_connections_to_a_master_that_has_left_the_api_end(services: Services, network: Lab, in_pod: bool) -> None:
+    client = network.pods["client"][0] if in_pod else network.nodes[0].ns
+
+    def connect(address: str, stack: ExitStack) -> socket.socket:
+        connection = stack.enter_context(client.socket(socket.SOCK_STREAM))
+        connection.connect((address, 80))
+        return connection
+
+    def is_reset(connection: socket.socket) -> bool:
+        return bool(connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+
+    with ExitStack() as stack:
+        services.put("web", WEB, ["b"])
+        services.put("kubernetes", API, ["b"])
+        to_lost_pod, to_lost_master = connect(WEB, stack), connect(API, stack)
+        services.put("kubernetes", API, ["b", "c"])
+        while not (to_living_master := connect(API, stack)).recv(200).startswith(b"c "):
+            pass
+        services.put("web", WEB, ["c"])
+        services.put("kubernetes", API, ["c"])
+        retry(lambda: is_reset(to_lost_master))
+        assert not is_reset(to_living_master)
+        assert not is_reset(to_lost_pod)
 
 
 def test_a_service_on_all_ports_follows_its_pods(services: Services, network: Lab) -> None:

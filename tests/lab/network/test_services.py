@@ -30,6 +30,7 @@ def test_a_pod_reaches_itself_through_endpoints_written_by_hand(services: Servic
     assert reach(a, "10.96.1.9").startswith("a ")
 
 
+test_connections_to_a_lost_master_end = same.test_only_connections_to_a_master_that_has_left_the_api_end
 test_nodes_reach_services = same.test_nodes_reach_services
 test_a_service_of_hosts_outside_of_the_cluster = same.test_a_service_of_hosts_outside_of_the_cluster
 test_node_ports_answer_on_every_node_from_everywhere = same.test_node_ports_answer_on_every_node_from_everywhere

@@ -19,6 +19,7 @@ __all__ = ["services"]
 test_pods_reach_a_service_under_their_own_address = same.test_pods_reach_a_service_under_their_own_address
 test_all_ports = same.test_a_service_on_all_ports_follows_its_pods
 test_hairpin = same.test_hairpin_traffic_reaches_its_own_pod
+test_connections_to_a_lost_master_end = same.test_only_connections_to_a_master_that_has_left_the_api_end
 test_nodes_reach_services = same.test_nodes_reach_services
 test_a_service_of_hosts_outside = same.test_a_service_of_hosts_outside_of_the_cluster
 test_node_ports = same.test_node_ports_answer_on_every_node_from_everywhere

@@ -27,7 +27,7 @@ def udp(*addresses: str) -> tuple[dict[str, Any], dict[str, Any]]:
 
 
 def flow(to: str, answered_by: str) -> Flow:
-    return Flow(Target(IPv4Address(to), 53), Target(IPv4Address(answered_by), 53), b"")
+    return Flow(Target(IPv4Address(to), 53), Target(IPv4Address(answered_by), 53), b"", Target(IPv4Address(0), 0))
 
 
 def test_rules_follow_services_and_endpoints() -> None:

@@ -445,6 +445,8 @@ NOT_STARTED = _reason("NotStarted")
 CRASHES = _reason("Crashes")
 ENDS_AT_ONCE = _reason("EndsAtOnce")
 OUT_OF_MEMORY = _reason("OutOfMemory")
+# It has gone down with its node or its runtime, as in a power cut, and has not come back or keeps doing so.
+WENT_DOWN_WITH_NODE = _reason("WentDownWithNode")
 # A probe or a readiness gate fails.
 STARTUP_PROBE_FAILS = _reason("StartupProbeFails")
 LIVENESS_PROBE_FAILS = _reason("LivenessProbeFails")

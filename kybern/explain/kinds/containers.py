@@ -38,6 +38,8 @@ _QUERY = r'\?[^"]*'
 _SANDBOX_LOST = "SandboxChanged"
 # The reasons of a container that has gone down with its node or its runtime.
 _LOST = frozenset({"ContainerStatusUnknown", "Unknown"})
+# The exit codes of a program that was told to stop, that was killed, or that its runtime has found dead.
+_STOPPED_CODES = frozenset({0, 137, 143, 255})
 _SHELL_CODES = {126: "cannot be executed", 127: "does not exist"}
 
 
@@ -94,7 +96,7 @@ def is_stop_by_node(reason: str, message: str) -> bool:
 
 def _blameless(world: ClusterState, pod: Pod, status: ContainerStatus, ended: StateTerminated) -> bool:
     """Whether a run was ended from outside. Its exit code looks like that of a crash, as with a kubelet."""
-    waiting, running = status.state.waiting, status.state.running
+    waiting = status.state.waiting
     if pod.finished or ended.reason == "OOMKilled" or (waiting is not None and waiting.reason not in _ON_ITS_WAY):
         return False
     stops = [event for event in world.events(pod) if is_stop_by_node(event.reason, event.message)]
@@ -103,9 +105,13 @@ def _blameless(world: ClusterState, pod: Pod, status: ContainerStatus, ended: St
     # To go down with its node or sandbox time and again is a fault, whoever's it is.
     if status.state.terminated is not None or (status.restart_count >= 2 and not _ran_long(ended)):
         return False
-    restarted = running.started_at if running is not None else world.now
-    lost = any(event.reason == _SANDBOX_LOST and _between(event, ended.started_at, restarted) for event in stops)
-    return lost or ended.reason in _LOST
+    return ended.reason in _LOST or _lost_sandbox(world, pod, status, since=ended.started_at)
+
+
+def _lost_sandbox(world: ClusterState, pod: Pod, status: ContainerStatus, since: datetime | None) -> bool:
+    """Whether the pod has got a new sandbox between then and the container's restart, as it does after a reboot."""
+    restarted = status.state.running.started_at if status.state.running is not None else world.now
+    return any(event.reason == _SANDBOX_LOST and _between(event, since, restarted) for event in world.events(pod))
 
 
 def _between(event: Event, start: datetime | None, end: datetime | None) -> bool:
@@ -206,9 +212,11 @@ def _crash(
     events = _about(world.events(pod), spec.name)
     if killed := _killed_by_probe(world, spec, ended, events, where):
         return killed
-    if ended.reason in _LOST:
+    was_stopped = ended.exit_code in _STOPPED_CODES and _lost_sandbox(world, pod, status, since=ended.finished_at)
+    if ended.reason in _LOST or was_stopped:
         cause = f"Container {spec.name} went down with its node or its runtime{_after(ended)}."
-        return Finding(reasons.CRASHES, cause, Next("If it does not come back, see the pod's events", _describe(pod)))
+        step = Next("If it does not come back, see the pod's events", _describe(pod))
+        return Finding(reasons.WENT_DOWN_WITH_NODE, cause, step)
     lines = world.log(pod.namespace, pod.name, spec.name, previous=status.state.running is not None)
     again = _after(ended)
     if ended.exit_code == 0:

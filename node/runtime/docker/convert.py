@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +13,9 @@ from node.runtime.docker import config as docker_config
 from node.runtime.interface import Container, ContainerRuntimeError, ContainerState, Image, PodIdentity, Sandbox
 from node.runtime.references import normalize
 
+_FOUND_DEAD = 255
+# An engine that starts finds all its dead containers within this time.
+_ENGINE_START_TIME = timedelta(seconds=30)
 _STATES = {
     "created": ContainerState.CREATED,
     "running": ContainerState.RUNNING,
@@ -152,6 +155,23 @@ def after_lost_start(listed: Container) -> Container:
         reason="ContainerStatusUnknown",
         message="The container engine stopped while it started the container, which may have run",
     )
+
+
+def may_have_lost_power(listed: Container) -> bool:
+    """Whether a container has the exit code that the engine gives to those which it finds dead when it starts."""
+    return listed.exit_code == _FOUND_DEAD and listed.reason == "Error"
+
+
+def after_power_cut(listed: Container, its_sandbox: Mapping[str, Any]) -> Container:
+    """Such a container with containerd's reason for the case, if its sandbox was found dead at the same time.
+
+    A program may exit with that code too, but a sandbox never does.
+    """
+    state = its_sandbox["State"]
+    found_at = timestamp(state.get("FinishedAt", "")) if state.get("ExitCode") == _FOUND_DEAD else None
+    if found_at is None or listed.finished_at is None or abs(found_at - listed.finished_at) > _ENGINE_START_TIME:
+        return listed
+    return replace(listed, reason="Unknown")
 
 
 def _reason(engine_state: Mapping[str, Any], code: int, never_ran: bool) -> str:

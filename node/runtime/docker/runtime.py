@@ -102,7 +102,16 @@ class DockerRuntime(Runtime):
             convert.container(item) for item in await self._containers.inspect_all(docker_config.KIND_CONTAINER, uid)
         )
         listed = (self._oom_kills.with_reason(c) for c in converted if c is not None)
-        return [convert.after_lost_start(c) if c.id in self._containers.interrupted else c for c in listed]
+        return [await self._with_true_end(container) for container in listed]
+
+    async def _with_true_end(self, listed: Container) -> Container:
+        """Correct what the engine says of a container whose end it has not seen."""
+        if listed.id in self._containers.interrupted:
+            listed = convert.after_lost_start(listed)
+        if convert.may_have_lost_power(listed) and listed.sandbox_id:
+            sandbox = await self._containers.sandbox_if_exists(listed.sandbox_id)
+            return listed if sandbox is None else convert.after_power_cut(listed, sandbox)
+        return listed
 
     @override
     def events(self) -> AsyncIterator[RuntimeEvent]:

@@ -53,6 +53,25 @@ async def test_a_container_that_went_down_with_its_node_once_is_no_crash(restart
     assert (await restarted(ended(255, "Unknown"), restarts).why("pod", "p")).state == state
 
 
+@pytest.mark.parametrize(
+    ("last", "sandbox_age", "reason"),
+    [
+        (ended(255, "Unknown"), 500, "WentDownWithNode"),
+        (ended(255), 25, "WentDownWithNode"),
+        (ended(143), 25, "WentDownWithNode"),
+        (ended(255), 90, "Crashes"),
+        (ended(1), 25, "Crashes"),
+    ],
+)
+async def test_repeated_power_cuts_are_told_from_crashes(last: dict[str, Any], sandbox_age: int, reason: str) -> None:
+    cluster = restarted(last, 2)
+    event = {"involvedObject": POD, "reason": "SandboxChanged", "message": "", "lastTimestamp": before(sandbox_age)}
+    cluster.add({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e", "namespace": "default"}, **event})
+    finding = (await cluster.why("pod", "p")).finding
+    assert finding is not None
+    assert finding.reason == reason
+
+
 async def test_a_container_that_waits_for_its_restart_after_a_power_cut_is_not_blamed() -> None:
     status = {"phase": "Running", "containerStatuses": [{"name": "c", "state": ended(255, "Unknown")}]}
     finding = (await with_pod(status).why("pod", "p")).finding

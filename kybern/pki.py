@@ -271,6 +271,12 @@ def identity_of_pem(pem: bytes) -> Identity:
     return identity_of(x509.load_pem_x509_certificate(pem))
 
 
+def restore_id_of(identity: Identity) -> str:
+    """The id of the restore that a machine's or an administrator's groups name; empty if the cluster is an original."""
+    restores = (group for group in identity.groups if group.startswith(RESTORED_GROUP_PREFIX))
+    return next(restores, "").removeprefix(RESTORED_GROUP_PREFIX)
+
+
 def identity_of_der(der: bytes) -> Identity:
     """User and groups that a DER certificate names.
 

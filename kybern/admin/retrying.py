@@ -60,7 +60,10 @@ async def retried(
 
 
 class RetryingClient(ObjectsClient):
-    """Another client, whose requests are repeated. One may arrive twice, so each new object needs a name."""
+    """Another client, whose requests are repeated. One may arrive twice, which must have the effect of once.
+
+    So each new object needs a name, and the deletion of an object that a controller makes again needs its uid.
+    """
 
     def __init__(self, api: ObjectsClient, report: Report) -> None:
         self._api = api

@@ -161,19 +161,20 @@ async def await_end(
         for pod in pods:
             if grace is not None and pod.name not in hurried:
                 hurried.add(pod.name)
-                await delete_pod(watched.api, watched.namespace, pod.name, grace)
+                await delete_pod(watched.api, watched.namespace, pod.name, grace, uid=pod.uid)
         return all(now() - began > (pod.spec.termination_grace_period_seconds or 0) + margin for pod in pods)
 
     await until(is_over, watched)
     return pods
 
 
-async def delete_pod(api: ObjectsClient, namespace: str, name: str, grace: int | None = None) -> None:
-    """Begin to delete a pod, if it exists."""
+async def delete_pod(api: ObjectsClient, namespace: str, name: str, grace: int | None = None, *, uid: str = "") -> None:
+    """Begin to delete a pod, if it exists. With a `uid`, a repeated request spares a successor of the same name."""
     # With 0 the API would forget the pod at once, while it may still write to a volume.
-    query = {} if grace is None else {"gracePeriodSeconds": str(max(grace, 1))}
+    options: dict[str, object] = {} if grace is None else {"gracePeriodSeconds": max(grace, 1)}
+    options |= {"preconditions": {"uid": uid}} if uid else {}
     try:
-        await api.ask("DELETE", path(PODS, namespace, name), query)
+        await api.ask("DELETE", path(PODS, namespace, name), {}, msgspec.json.encode(options))
     except StatusError as error:
-        if error.reason != Reason.NOT_FOUND:
+        if error.reason != Reason.NOT_FOUND and not (uid and error.reason == Reason.CONFLICT):
             raise

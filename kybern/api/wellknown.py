@@ -76,6 +76,13 @@ STORE_LEASE: Final = "kybern.io/store-lease"
 # On a Service: further names in its namespace, with commas between them. They may hold underscores and dots.
 DNS_NAMES: Final = "kybern.io/dns-names"
 
+# A request with the first HTTP header gets the other two in its answer. They have the id of the restore that has made
+# the cluster, or `NOT_RESTORED`, and the masters' `HOST:PORT` with spaces between them.
+HEADER_ASK_CLUSTER: Final = "Kybern-Ask-Cluster"
+HEADER_RESTORE: Final = "Kybern-Restore"
+HEADER_MASTERS: Final = "Kybern-Masters"
+NOT_RESTORED: Final = "none"
+
 # The reason and message of the PodScheduled condition of a pod with scheduling gates.
 SCHEDULING_GATED = "SchedulingGated", "Scheduling is blocked due to non-empty scheduling gates"
 

@@ -6,11 +6,13 @@ import base64
 import binascii
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import yaml
+
+from kybern.client import _failover
 
 if TYPE_CHECKING:
     from kybern.client.exec_plugin import Plugin
@@ -43,6 +45,8 @@ class Access:
     on_warning: Callable[[str], None] | None = None
     # Has given the token or the certificate, and gives the next when that expires.
     plugin: Plugin | None = None
+    # By server. Copies share it, so that a command which makes several clients waits for a lost master only once.
+    _clusters: dict[str, _failover.KnownCluster] = field(default_factory=dict, compare=False, repr=False, kw_only=True)
 
 
 def default_files(fallback: Path | None = None) -> list[Path]:
@@ -78,8 +82,10 @@ def read_access(files: Sequence[Path], context: str = "") -> Access:
     where = f"{user_file}: user {chosen.get('user')}"
     if "auth-provider" in user:
         raise KubeconfigError(f"{where}: auth-provider is not supported; use an exec plugin instead")
+    document = dict(configs)[cluster_file]
+    family, siblings = _family(document, chosen, cluster)
     access = Access(
-        server=str(cluster["server"]).rstrip("/"),
+        server=_server_of(cluster),
         namespace=str(chosen.get("namespace") or "default"),
         server_name=str(cluster.get("tls-server-name") or ""),
         authority=_bytes(cluster_file, cluster, "certificate-authority"),
@@ -88,8 +94,11 @@ def read_access(files: Sequence[Path], context: str = "") -> Access:
         token=_token(user_file, user),
         insecure=bool(cluster.get("insecure-skip-tls-verify")),
         cluster=str(chosen.get("cluster", "")),
-        masters=tuple(_masters(dict(configs)[cluster_file], chosen, cluster)),
+        masters=tuple((each.master, each.server) for each in siblings if each.is_master),
     )
+    known = _failover.known_cluster(access)
+    known.name, known.noted_restore_id = family, _failover.noted_restore_id(cluster)
+    known.contexts = {each.server: each.context for each in siblings}
     # As with kubectl, a credential in the file comes first.
     if not user.get("exec") or access.token or access.certificate:
         return access
@@ -115,24 +124,58 @@ def _for_plugins(access: Access, cluster: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
 
 
-def _masters(
-    document: Mapping[str, Any], context: Mapping[str, Any], cluster: Mapping[str, Any]
-) -> Iterator[tuple[str, str]]:
-    """The masters in the contexts that Kybern writes beside a cluster's: `CLUSTER/MASTER` and `USER@CLUSTER-MASTER`.
+class _Sibling(NamedTuple):
+    """A context that Kybern writes beside a cluster's: `CLUSTER/MASTER` or `USER@CLUSTER-MASTER`."""
 
-    The same CA would not be enough, since a drill has the original's.
-    """
-    name, user = context.get("cluster"), context.get("user")
+    context: str
+    entry: str
+    master: str
+    server: str
+
+    @property
+    def is_master(self) -> bool:
+        # A name with a dot is no master's. The port of `ssh.tunnel` may lead to another cluster by now.
+        return "." not in self.master
+
+
+def _family(
+    document: Mapping[str, Any], context: Mapping[str, Any], cluster: Mapping[str, Any]
+) -> tuple[str, list[_Sibling]]:
+    """The name of the entry for the whole cluster and the contexts beside it, for any one of these contexts."""
+    own, user = str(context.get("cluster")), context.get("user")
+    entries = _entries(document, "clusters", "cluster")
+    servers = {name: _server_of(entry) for name, entry in entries if _trusts_alike(entry, cluster)}
+    families = {name: list(_siblings(document, name, user, cluster)) for name in servers}
+    # By its name, `shop-2` may be a master of `shop` or another cluster. Only a cluster shares a server with a master.
+    whole = {name for name, siblings in families.items() if any(each.server == servers[name] for each in siblings)}
+
+    def home_of(entry: str) -> str:
+        homes = [name for name, siblings in families.items() if entry in (name, *(each.entry for each in siblings))]
+        return max(whole.intersection(homes), key=len, default=min(homes, key=len, default=entry))
+
+    name = home_of(own)
+    return name, [each for each in families.get(name, ()) if home_of(each.entry) == name]
+
+
+def _server_of(cluster: Mapping[str, Any]) -> str:
+    return str(cluster.get("server")).rstrip("/")
+
+
+def _siblings(document: Mapping[str, Any], name: str, user: object, cluster: Mapping[str, Any]) -> Iterator[_Sibling]:
+    """The contexts beside the entry `name`. The same CA would not be enough, since a drill has the original's."""
     clusters = dict(_entries(document, "clusters", "cluster"))
     for title, other in _entries(document, "contexts", "context"):
         entry = str(other.get("cluster"))
         master = entry[len(f"{name}/") :]
         is_beside = title == entry == f"{name}/{master}" or title == f"{user}@{entry}" == f"{user}@{name}-{master}"
         target = clusters.get(entry, {})
-        same_ca = target.get("certificate-authority-data") == cluster.get("certificate-authority-data")
-        # A name with a dot is no master's. The port of `ssh.tunnel` may lead to another cluster by now.
-        if is_beside and same_ca and other.get("user") == user and "." not in master and target.get("server"):
-            yield master, str(target["server"]).rstrip("/")
+        if is_beside and _trusts_alike(target, cluster) and other.get("user") == user and target.get("server"):
+            yield _Sibling(title, entry, master, _server_of(target))
+
+
+def _trusts_alike(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+    same_ca = one.get("certificate-authority-data") == other.get("certificate-authority-data")
+    return same_ca and _failover.noted_restore_id(one) == _failover.noted_restore_id(other)
 
 
 def _entries(document: Mapping[str, Any], plural: str, singular: str) -> Iterator[tuple[str, Mapping[str, Any]]]:
@@ -163,20 +206,20 @@ def _named(configs: _Files, plural: str, singular: str, name: str) -> tuple[Path
     raise KubeconfigError(f"{configs[0][0]}: there is no {singular} {name!r}")
 
 
-def _bytes(file: Path, entry: Mapping[str, Any], field: str) -> bytes:
+def _bytes(file: Path, entry: Mapping[str, Any], name: str) -> bytes:
     """Read a field given inline (`FIELD-data`, base64) or as a path relative to the kubeconfig."""
-    if data := entry.get(f"{field}-data"):
+    if data := entry.get(f"{name}-data"):
         try:
             return base64.b64decode(str(data), validate=False)
         except (binascii.Error, ValueError) as error:
-            raise KubeconfigError(f"{file}: {field}-data is not base64") from error
-    if not entry.get(field):
+            raise KubeconfigError(f"{file}: {name}-data is not base64") from error
+    if not entry.get(name):
         return b""
-    path = file.parent / str(entry[field])
+    path = file.parent / str(entry[name])
     try:
         return path.read_bytes()
     except OSError as error:
-        raise KubeconfigError(f"{file}: {field}: {path}: {error.strerror}") from error
+        raise KubeconfigError(f"{file}: {name}: {path}: {error.strerror}") from error
 
 
 def _token(file: Path, user: Mapping[str, Any]) -> str:

@@ -10,22 +10,34 @@ import contextlib
 import json
 import os
 import ssl
-from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Callable,
+    Coroutine,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any, Self
+from types import SimpleNamespace
+from typing import Any, Self, TypeVar
 
 import aiohttp
 from yarl import URL
 
-from kybern.api import errors
+from kybern.api import errors, wellknown
+from kybern.client import _failover
 from kybern.client.exec_plugin import Credential, PluginError
 from kybern.client.http_proxy import proxy_for
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.formats import packing
 from kybern.linux import memory_file
 from kybern.tls_client import context_trusting
+
+_T = TypeVar("_T")
 
 _CONNECT_TIMEOUT = 10.0
 _REQUEST_TIMEOUT = 60.0
@@ -35,8 +47,9 @@ _STALL_TIMEOUT = 300.0
 _NOT_SYNCED_TIMEOUT = 10.0
 _MIN_BULK_BYTES = 16 << 10
 _ENCODINGS = f"gzip, deflate, {packing.ENCODING}"
-# With these errors, nothing has been sent.
-_NOT_CONNECTED = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.ClientHttpProxyError)
+# Leaves out the check of the store, which takes seconds on every master while the store elects a leader.
+_PROBE = "/readyz?exclude=etcd"
+_ASK_CLUSTER = {wellknown.HEADER_ASK_CLUSTER: "true"}
 _IF_CAS_WERE_REPLACED = (
     "If the cluster's CAs have been replaced, run `kybern cluster up`, or ask an administrator for a new kubeconfig"
 )
@@ -74,15 +87,15 @@ def _file(data: bytes) -> Iterator[str]:
 class Api:
     """A client for a cluster's API. Each request opens a connection, unless made within `async with`.
 
-    When a server takes no connection or is not synced, the kubeconfig's next master is tried. A request that may
-    have had an effect is never sent twice.
+    When a master is down, silent or not synced, another master of the same cluster is asked. A request that may have
+    had an effect is never sent twice.
     """
 
     def __init__(self, access: Access, *, max_requests: int | None = None) -> None:
         """With `max_requests`, further calls of `ask` wait for their turn, and then reuse a connection."""
         self._turns = contextlib.nullcontext() if max_requests is None else asyncio.Semaphore(max_requests)
         self._access = access
-        self._servers = deque(dict.fromkeys([access.server, *(url for _, url in access.masters)]))
+        self._failover = _failover.Failover(access, self._probe)
         self._context = context_of(access)
         self._session: aiohttp.ClientSession | None = None
         self._bulk_session: aiohttp.ClientSession | None = None
@@ -90,11 +103,11 @@ class Api:
     @property
     def server(self) -> str:
         """The URL that is asked first: that of the last server which has answered."""
-        return self._servers[0]
+        return self._failover.known.current
 
     async def __aenter__(self) -> Self:
         # With the default limit, the 101st stream that is followed would get no connection.
-        self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
+        self._session = _new_session(connector=aiohttp.TCPConnector(limit=0))
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -147,6 +160,7 @@ class Api:
         async def watched(stall: asyncio.Timeout) -> AsyncIterator[bytes]:
             async for chunk in body:
                 yield chunk
+                self._failover.heard_from(self.server)
                 stall.reschedule(loop.time() + _STALL_TIMEOUT)
 
         try:
@@ -165,52 +179,78 @@ class Api:
         """
         timeout = aiohttp.ClientTimeout(connect=_CONNECT_TIMEOUT, sock_read=silence)
         method, media_type = ("POST", "application/octet-stream") if body else ("GET", "application/json")
-        async with self._answer(method, path, query, body or None, media_type, timeout) as answer:
-            chunks, is_packed = answer.content.iter_any(), answer.headers.get("Content-Encoding") == packing.ENCODING
+        async with contextlib.AsyncExitStack() as stack:
+
+            async def begin(attempt: _failover.Attempt) -> tuple[str, aiohttp.ClientResponse]:
+                exchange = self._exchange(attempt, method, path, query, body or None, media_type, timeout)
+                return attempt.server, await stack.enter_async_context(exchange)
+
+            server, answer = await self._on_any_master(begin, _effect_of(method, body))
+
+            async def chunks() -> AsyncIterator[bytes]:
+                while data := await self._failover.read(server, answer.content.readany()):
+                    yield data
+
+            is_packed = answer.headers.get("Content-Encoding") == packing.ENCODING
             try:
-                async for data in packing.unpacked(chunks) if is_packed else chunks:
+                async for data in packing.unpacked(chunks()) if is_packed else chunks():
                     yield data
             except packing.PackingError as error:
-                raise errors.unavailable(f"the answer of the API at {self.server} cannot be read: {error}") from error
+                raise errors.unavailable(f"the answer of the API at {server} cannot be read: {error}") from error
 
     @contextlib.asynccontextmanager
     async def socket(
         self, path: str, query: Sequence[tuple[str, str]], protocol: str, *others: str
     ) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
-        """A WebSocket to the server that has last answered, which chooses among the subprotocols.
+        """A WebSocket, whose server chooses among the subprotocols. It is closed when that master is lost.
 
         Raises:
             StatusError: the API refuses, or cannot be reached (503).
         """
-        await self._log_in()
-        access, url = self._access, URL(self.server + path).with_query(query)
         pool, timeout = (
             self._session.connector if self._session else None,
             aiohttp.ClientTimeout(connect=_CONNECT_TIMEOUT),
         )
-        async with aiohttp.ClientSession(connector=pool, connector_owner=pool is None, timeout=timeout) as session:
+        async with contextlib.AsyncExitStack() as stack:
+
+            async def connect(attempt: _failover.Attempt) -> tuple[str, aiohttp.ClientWebSocketResponse]:
+                session = _new_session(attempt, connector=pool, connector_owner=pool is None, timeout=timeout)
+                await stack.enter_async_context(session)
+                url = URL(attempt.server + path).with_query(query)
+                with self._reaching(attempt, url) as route:
+                    try:
+                        socket = await session.ws_connect(
+                            url, protocols=[protocol, *others], headers=self._authorization(), **route
+                        )
+                    except aiohttp.WSServerHandshakeError as error:
+                        raise await self._refusal(attempt.server, path, dict(query), error.status) from error
+                return attempt.server, await stack.enter_async_context(socket)
+
+            server, socket = await self._on_any_master(connect, _failover.Effect.WRITE)
+
+            async def close_when_lost() -> None:
+                await self._failover.until_lost(server)
+                await socket.close()
+
+            closing = asyncio.create_task(close_when_lost())
             try:
-                socket = await session.ws_connect(
-                    url,
-                    protocols=[protocol, *others],
-                    headers={"Authorization": f"Bearer {access.token}"} if access.token else {},
-                    proxy=None if access.direct else proxy_for(url, os.environ),
-                    ssl=self._context,
-                    server_hostname=access.server_name or None,
-                )
-            except aiohttp.WSServerHandshakeError as error:
-                # aiohttp drops the body, which has the reason. Who may do what is checked without an upgrade too.
-                try:
-                    await self.ask("POST", path, dict(query))
-                except errors.StatusError as refusal:
-                    if refusal.code == error.status != 400:
-                        raise
-                message = f"the API answers {path} with {error.status}"
-                raise errors.from_document({"message": message}, error.status) from error
-            except (aiohttp.ClientError, TimeoutError, OSError) as error:
-                raise errors.unavailable(f"the API at {self.server} cannot be reached: {_error_text(error)}") from error
-            async with socket:
                 yield socket
+            finally:
+                closing.cancel()
+                await asyncio.gather(closing, return_exceptions=True)
+
+    async def _refusal(self, server: str, path: str, query: Mapping[str, str], status: int) -> errors.StatusError:
+        """Why a master has refused a WebSocket. aiohttp drops that body, which a plain request gets too."""
+        timeout = aiohttp.ClientTimeout(total=_REQUEST_TIMEOUT, connect=_CONNECT_TIMEOUT)
+        try:
+            async with self._exchange(
+                _failover.Attempt(server), "POST", path, query, None, "application/json", timeout
+            ):
+                pass
+        except errors.StatusError as refusal:
+            if refusal.code == status != 400:
+                return refusal
+        return errors.from_document({"message": f"the API answers {path} with {status}"}, status)
 
     async def _log_in(self) -> Credential | None:
         """Take on the current credential of the kubeconfig's plugin, if it has one."""
@@ -236,70 +276,46 @@ class Api:
         seconds: float | None,
     ) -> bytes:
         timeout = aiohttp.ClientTimeout(total=seconds, connect=_CONNECT_TIMEOUT)
-        async with self._answer(method, path, query, body, media_type, timeout) as answer:
-            return _checked(answer.status, await answer.read())
 
-    @contextlib.asynccontextmanager
-    async def _answer(
-        self,
-        method: str,
-        path: str,
-        query: Mapping[str, str],
-        body: bytes | AsyncIterable[bytes] | None,
-        media_type: str,
-        timeout: aiohttp.ClientTimeout,
-    ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """The successful answer. A plugin's credential that is refused is replaced, once."""
-        async with contextlib.AsyncExitStack() as stack:
-            # A stream that has been read cannot be sent again.
-            for is_last in (isinstance(body, AsyncIterable), True):
-                credential = await self._log_in()
-                try:
-                    asking = self._first_answer(method, path, query, body, media_type, timeout)
-                    answer = await stack.enter_async_context(asking)
-                    break
-                except errors.StatusError as error:
-                    if error.code != 401 or credential is None or self._access.plugin is None:
-                        raise
-                    self._access.plugin.forget(credential)
-                    if is_last:
-                        raise
-            yield answer
+        async def send(attempt: _failover.Attempt) -> bytes:
+            async with self._exchange(attempt, method, path, query, body, media_type, timeout) as answer:
+                return _checked(answer.status, await answer.read())
 
-    @contextlib.asynccontextmanager
-    async def _first_answer(
-        self,
-        method: str,
-        path: str,
-        query: Mapping[str, str],
-        body: bytes | AsyncIterable[bytes] | None,
-        media_type: str,
-        timeout: aiohttp.ClientTimeout,
-    ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """The successful answer of the first server that can give one."""
-        failures: list[errors.StatusError] = []
-        for server in list(self._servers):
-            async with contextlib.AsyncExitStack() as stack:
-                try:
-                    exchange = self._exchange(server, method, path, query, body, media_type, timeout)
-                    answer = await stack.enter_async_context(exchange)
-                except errors.StatusError as error:
-                    # A stream that has been read cannot be sent again.
-                    refused = error.not_synced and not isinstance(body, AsyncIterable)
-                    if not (refused or isinstance(error.__cause__, _NOT_CONNECTED)):
-                        raise
-                    failures.append(error)
-                    if self.server == server:
-                        self._servers.rotate(-1)
-                else:
-                    yield answer
-                    return
-        raise _summary(failures)
+        return await self._on_any_master(send, _effect_of(method, body))
+
+    async def _on_any_master(
+        self, send: Callable[[_failover.Attempt], Coroutine[Any, Any, _T]], effect: _failover.Effect
+    ) -> _T:
+        """The result of the first master that can give one. A plugin's credential that is refused is replaced, once."""
+        is_last = effect is _failover.Effect.UPLOAD
+        while True:
+            credential = await self._log_in()
+            try:
+                return await self._failover.run(send, effect)
+            except _failover.NoMasterError as error:
+                summary = _summary(error.failures)
+                raise summary from summary.__cause__
+            except errors.StatusError as error:
+                if error.code != 401 or credential is None or self._access.plugin is None:
+                    raise
+                self._access.plugin.forget(credential)
+                if is_last:
+                    raise
+            is_last = True
+
+    async def _probe(self, server: str) -> tuple[bool, Mapping[str, str]]:
+        """Whether a master is ready, and its answer's headers. It gets no token, since it may be another cluster's."""
+        attempt, url = _failover.Attempt(server), URL(server + _PROBE)
+        async with _new_session(attempt, timeout=aiohttp.ClientTimeout(total=_CONNECT_TIMEOUT)) as session:
+            with self._reaching(attempt, url) as route:
+                async with session.get(url, headers=_ASK_CLUSTER, allow_redirects=False, **route) as answer:
+                    await answer.read()
+                    return answer.status < 500, answer.headers
 
     @contextlib.asynccontextmanager
     async def _exchange(
         self,
-        server: str,
+        attempt: _failover.Attempt,
         method: str,
         path: str,
         query: Mapping[str, str],
@@ -307,47 +323,81 @@ class Api:
         media_type: str,
         timeout: aiohttp.ClientTimeout,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        access = self._access
         headers = {"Accept": "application/json", "Accept-Encoding": _ENCODINGS, "Content-Type": media_type}
-        if access.token:
-            headers["Authorization"] = f"Bearer {access.token}"
-        url = URL(server + path).with_query(query)
-        proxy = None if access.direct else proxy_for(url, os.environ)
+        headers |= self._authorization() | ({} if self._failover.known.is_fresh else _ASK_CLUSTER)
+        url = URL(attempt.server + path).with_query(query)
         shared = self._session_for(body) if media_type == "application/octet-stream" else self._session
-        session = shared or aiohttp.ClientSession()
+        session = shared or _new_session()
         try:
-            async with session.request(
-                method,
-                url,
-                data=body,
-                headers=headers,
-                proxy=proxy,
-                timeout=timeout,
-                ssl=self._context,
-                server_hostname=access.server_name or None,
-            ) as answer:
-                if access.on_warning is not None:
-                    for header in answer.headers.getall("Warning", ()):
-                        access.on_warning(header.partition('"')[2].removesuffix('"'))
-                if answer.status >= 300:
-                    _checked(answer.status, await answer.read())
-                yield answer
-        except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            route = f" through the proxy {URL(proxy).host} (HTTPS_PROXY; NO_PROXY exempts it)" if proxy else ""
-            # A server that refuses a client's certificate only closes the connection.
-            own = "" if isinstance(error, _NOT_CONNECTED) else _about_dates(access.certificate)
-            message = f"the API at {server} cannot be reached{route}: {_error_text(error)}{own}"
-            raise errors.unavailable(message) from error
+            with self._reaching(attempt, url) as route:
+                async with session.request(
+                    method, url, data=body, headers=headers, timeout=timeout, trace_request_ctx=attempt, **route
+                ) as answer:
+                    self._failover.learn(answer.headers)
+                    if self._access.on_warning is not None:
+                        for header in answer.headers.getall("Warning", ()):
+                            self._access.on_warning(header.partition('"')[2].removesuffix('"'))
+                    if answer.status >= 300:
+                        _checked(answer.status, await answer.read())
+                    yield answer
         finally:
             if session is not shared:
                 await session.close()
+
+    def _authorization(self) -> dict[str, str]:
+        return {"Authorization": f"Bearer {self._access.token}"} if self._access.token else {}
+
+    @contextlib.contextmanager
+    def _reaching(self, attempt: _failover.Attempt, url: URL) -> Iterator[dict[str, Any]]:
+        """Gives aiohttp's options for the way to a master, and turns the errors of that way into a StatusError."""
+        proxy = None if self._access.direct else proxy_for(url, os.environ)
+        name = self._failover.server_name(attempt.server)
+        try:
+            yield {"proxy": proxy, "ssl": self._context, "server_hostname": name or None}
+        except (aiohttp.ClientError, TimeoutError, OSError) as error:
+            route = f" through the proxy {URL(proxy).host} (HTTPS_PROXY; NO_PROXY exempts it)" if proxy else ""
+            # A server that refuses a client's certificate only closes the connection.
+            own = _about_dates(self._access.certificate) if attempt.is_sent else ""
+            message = f"the API at {attempt.server} cannot be reached{route}: {_error_text(error)}{own}"
+            # A request that has used up its time would take as long on the next master.
+            is_late = attempt.is_sent and isinstance(error, TimeoutError)
+            raise (errors.unavailable if is_late else _failover.NoAnswerError)(message) from error
 
     def _session_for(self, body: object) -> aiohttp.ClientSession | None:
         """Large data keeps to its own connections. A pool uses all in turn, and TCP starts slowly after a rest."""
         if self._session is None or not isinstance(body, bytes) or len(body) < _MIN_BULK_BYTES:
             return self._session
-        self._bulk_session = self._bulk_session or aiohttp.ClientSession()
+        self._bulk_session = self._bulk_session or _new_session()
         return self._bulk_session
+
+
+def _new_session(only: _failover.Attempt | None = None, **options: Any) -> aiohttp.ClientSession:
+    """A session that notes when an attempt gets its connection: the `only` one, or each request's own."""
+
+    async def connected(_session: aiohttp.ClientSession, context: SimpleNamespace, _details: object) -> None:
+        (only or context.trace_request_ctx).is_sent = True
+
+    tracing = aiohttp.TraceConfig()
+    tracing.on_connection_create_end.append(connected)
+    tracing.on_connection_reuseconn.append(connected)
+    return aiohttp.ClientSession(trace_configs=[tracing], middlewares=[_write_once], **options)
+
+
+async def _write_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    """Keep aiohttp from repeating a PUT, a DELETE or the handshake of an exec whose connection has broken."""
+    try:
+        return await send(request)
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
+        is_read = request.method == "GET" and "Upgrade" not in request.headers
+        if is_read or isinstance(error, aiohttp.ClientConnectorError):
+            raise
+        raise aiohttp.ClientConnectionError(str(error)) from error
+
+
+def _effect_of(method: str, body: object) -> _failover.Effect:
+    if isinstance(body, AsyncIterable):
+        return _failover.Effect.UPLOAD
+    return _failover.Effect.READ if method == "GET" else _failover.Effect.WRITE
 
 
 def _summary(failures: list[errors.StatusError]) -> errors.StatusError:

@@ -25,6 +25,7 @@ from master.rest.aggregation.availability import ExtensionServer
 from master.rest.aggregation.proxy import AggregationProxy
 from master.rest.audit import exchange_of
 from master.rest.authentication import RequestAuthenticator
+from master.rest.cluster_headers import ClusterHeaders
 from master.rest.dashboard import Dashboard
 from master.rest.discovery import DiscoveryHandler
 from master.rest.forwarding import FORWARDED_USER, MAIN, Processes
@@ -74,6 +75,7 @@ class Router:
         metrics: Metrics,
         definitions: CrdHandler | None,
         processes: Processes | None,
+        cluster_headers: ClusterHeaders,
     ) -> None:
         self._handlers = handlers
         self._authenticator = authenticator
@@ -91,6 +93,7 @@ class Router:
         self._metrics = metrics
         self._definitions = definitions
         self._main = processes if processes is not None and processes.own != MAIN else None
+        self._cluster_headers = cluster_headers
         self._dashboard = Dashboard()
         self._uploads = Uploads()
 
@@ -109,6 +112,7 @@ class Router:
         finally:
             if self._audit is not None:
                 self._audit.write(info, await exchange_of(request, info, response, since))
+        self._cluster_headers.add(request, response, info.user)
         response = await finish(request, response)
         self._metrics.observe(info, response.status, self._clock.monotonic() - started)
         return response

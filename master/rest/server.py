@@ -39,6 +39,7 @@ from master.rest.aggregation.availability import AvailabilityController
 from master.rest.aggregation.proxy import AggregationProxy
 from master.rest.aggregation.transport import ExtensionTransport
 from master.rest.authentication import RequestAuthenticator
+from master.rest.cluster_headers import ClusterHeaders
 from master.rest.discovery import DiscoveryHandler
 from master.rest.explain.own_agents import OwnAgents
 from master.rest.explain.why import ExplainHandler
@@ -186,6 +187,7 @@ class RestServer:
             metrics=metrics,
             definitions=definitions,
             processes=processes,
+            cluster_headers=ClusterHeaders(config.client_tls.cert, lookup),
         )
         self._handle = router.handle
         self._http: HttpServer | None = None

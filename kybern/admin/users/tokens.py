@@ -11,6 +11,7 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.helpers.makers import MADE_BY, Makers, of_token
+from kybern.client._failover import EXTENSION, known_cluster, restore_id_of
 from kybern.client.kubeconfig import Access
 from kybern.formats import manifest_yaml
 
@@ -63,12 +64,15 @@ async def request_token(client: AdminClient, namespace: str, name: str, lifetime
 
 def kubeconfig_for(name: str, token: str, namespace: str, access: Access) -> str:
     """A kubeconfig with a user's token, and with the masters and the CA of `access`."""
-    cluster = access.cluster.partition("/")[0]
+    known, restore_id = known_cluster(access), restore_id_of(access)
+    cluster = (known.name or access.cluster).partition("/")[0]
     user = f"{name}@{cluster}"
-    servers = {cluster: access.server, **{f"{cluster}/{master}": url for master, url in access.masters}}
+    # kubectl tries only one server, so it gets the one that has answered last.
+    servers = {cluster: known.current, **{f"{cluster}/{master}": url for master, url in access.masters}}
     trust = {
         "certificate-authority-data": base64.b64encode(access.authority).decode(),
         "tls-server-name": access.server_name,
+        "extensions": restore_id and [{"name": EXTENSION, "extension": {"restore": restore_id}}],
     }
     given = {field: value for field, value in trust.items() if value}
     document = {

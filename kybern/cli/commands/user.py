@@ -144,7 +144,7 @@ def _renew_service_account(order: _Order, api: ObjectsClient, access: Access) ->
     """Legacy (0.2.0): its manual gave people and CI jobs a service account in their own namespace."""
     namespace, _, name = order.name.partition("/")
     token = call_api(dashboard.token_of_account(api, namespace, name, order.lifetime))
-    text = tokens.kubeconfig_for(name, token, namespace, dataclasses.replace(access, server=api.server))
+    text = tokens.kubeconfig_for(name, token, namespace, access)
     if order.file is None:
         typer.echo(text, nl=False)
     else:
@@ -282,8 +282,6 @@ def _check_order(name: str, ttl: str, out: str, *, force: bool, any_account: boo
 
 
 def _write_kubeconfig(order: _Order, credential: accounts.Credential, api: ObjectsClient, access: Access) -> None:
-    # kubectl tries only one server, so it gets one that has just answered.
-    access = dataclasses.replace(access, server=api.server)
     text = tokens.kubeconfig_for(order.name, credential.token, credential.namespace, access)
     granted = credential.expires - pki.utc_now()
     if is_shortened := granted < order.lifetime - _MAX_CLOCK_SKEW:

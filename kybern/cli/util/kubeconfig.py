@@ -6,7 +6,9 @@ import asyncio
 import contextlib
 import dataclasses
 import functools
+import hashlib
 import os
+import shlex
 import sys
 from collections.abc import Coroutine, Mapping, Sequence
 from datetime import UTC, datetime
@@ -17,10 +19,12 @@ from urllib.parse import urlsplit
 import msgspec
 import typer
 
-from kybern.admin.host.paths import CONFIG_DIR
+from kybern import atomic_file
+from kybern.admin.host.paths import CONFIG_DIR, cache_folder
 from kybern.api.errors import StatusError
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.quick_import import import_aiohttp
+from kybern.client._failover import KnownCluster, known_cluster
 from kybern.client.kubeconfig import Access, KubeconfigError, default_files, read_access
 from kybern.errors import UserError
 from kybern.formatting import printable
@@ -56,15 +60,47 @@ def load_access(kubeconfig: Path | None, context: str, folder: Path) -> Access:
         access = read_access(files, context)
     except KubeconfigError as error:
         raise UserError(str(error)) from error
+    known, is_host = known_cluster(access), os.path.isdir(folder)  # noqa: PTH112 - never raises
+    known.on_turn = functools.partial(_tell_of_turn, known, kubeconfig)
+    # A host's kubeconfig is kept up to date. A port on loopback is a tunnel, which may lead elsewhere tomorrow.
+    if not is_host and urlsplit(access.server).hostname not in ("127.0.0.1", "::1", "localhost"):
+        _remember_masters(access, known)
     # A host of the cluster reaches its masters directly, as its daemons do. Finding that out takes long.
     has_proxy = any(name.lower().endswith("_proxy") for name in os.environ)
-    if has_proxy and os.path.isdir(folder) and _is_own_master(access.server, folder):  # noqa: PTH112 - never raises
+    if has_proxy and is_host and _is_own_master(access.server, folder):
         access = dataclasses.replace(access, direct=True)
     # A CI job's kubeconfig is a copy of a secret, so a renewal there would only end the warning about that secret.
     is_attended = access.token and sys.stdin.isatty() and sys.stderr.isatty() and not os.environ.get("CI")
     if is_attended and access.plugin is None and _renew_if_due(access, files):
         return access
     return dataclasses.replace(access, on_warning=_tell_of_expiry)
+
+
+def _tell_of_turn(known: KnownCluster, kubeconfig: Path | None, left: str, chosen: str) -> None:
+    """Say how kubectl reaches the master that this command has turned to, since kubectl tries only one."""
+    context = known.contexts.get(chosen)
+    words = ["config", "use-context", context] if context else ["--server", chosen]
+    line = shlex.join(["kubectl", *(["--kubeconfig", str(kubeconfig)] if kubeconfig else []), *words])
+    typer.echo(printable(f"warning: {left} does not serve, so another master is used. For kubectl: {line}"), err=True)
+
+
+def _remember_masters(access: Access, known: KnownCluster) -> None:
+    """Let a command know what the cluster has told earlier ones: the kubeconfig may be older than some masters."""
+    try:
+        key = hashlib.sha256(repr((access.server, access.authority, access.cluster, known.noted_restore_id)).encode())
+        file = cache_folder() / "masters" / key.hexdigest()[:32]
+    except RuntimeError:
+        return
+    with contextlib.suppress(OSError, msgspec.MsgspecError):
+        known.restore_id, known.learned = msgspec.json.decode(file.read_bytes(), type=tuple[str, tuple[str, ...]])
+    remembered = known.restore_id, known.learned
+
+    def save() -> None:
+        if (told := (known.restore_id, known.learned)) != remembered:
+            with contextlib.suppress(OSError):
+                atomic_file.write(file, msgspec.json.encode(told))
+
+    known.on_learn = save
 
 
 @functools.cache

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+from unittest.mock import AsyncMock
 
 import pytest
 import yaml
@@ -12,7 +13,11 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from kybern import pki
+from kybern.admin.users.tokens import kubeconfig_for
 from kybern.api import errors
+from kybern.api.wellknown import HEADER_MASTERS, HEADER_RESTORE, NOT_RESTORED
+from kybern.cli.util.kubeconfig import load_access
+from kybern.client._failover import Failover, known_cluster, restore_id_of
 from kybern.client.kubeconfig import Access, read_access
 from kybern.client.rest import Api
 from tests.ports import free_port
@@ -24,12 +29,17 @@ async def masters(*states):
     received = []
 
     async def handle(request):
-        state = request.path.strip("/")
-        received.append((state, await request.read()))
+        state, is_probe = request.path.split("/")[1], request.path.endswith("/readyz")
+        if not is_probe:
+            received.append((state, await request.read()))
         if state == "dying":
             request.transport.abort()
         if state == "starting":
             return web.json_response(errors.not_synced("it is starting").document(), status=503)
+        if "Upgrade" in request.headers:
+            await (socket := web.WebSocketResponse(protocols=["exec"])).prepare(request)
+            await socket.close()
+            return socket
         return web.json_response({})
 
     async with RawTestServer(handle) as server:
@@ -41,13 +51,35 @@ async def test_the_master_that_answers_is_kept():
     async with masters("down", "starting", "up") as (api, received):
         await api.ask("POST", "/", {}, b"1")
         await api.ask("POST", "/", {}, b"2")
-    assert received == [("starting", b"1"), ("up", b"1"), ("up", b"2")]
+    assert received == [("up", b"1"), ("up", b"2")]
 
 
-async def test_a_write_with_an_unknown_outcome_is_not_repeated():
+@pytest.mark.parametrize("first", ["down", "starting", "dying"])
+async def test_a_read_and_a_stream_go_on_to_the_next_master(first):
+    async with masters(first, "up") as (api, _):
+        assert await api.get("/", {}) == {}
+    async with masters(first, "up") as (api, _):
+        assert [piece async for piece in api.stream("/", {}, 60)] == [b"{}"]
+
+
+@pytest.mark.parametrize("first", ["down", "starting"])
+async def test_exec_goes_on_to_the_next_master(first):
+    async with masters(first, "up") as (api, _), api.socket("/", [], "exec") as socket:
+        assert socket.protocol == "exec"
+
+
+async def test_exec_is_not_run_twice():
     async with masters("dying", "up") as (api, received):
         with pytest.raises(errors.StatusError):
-            await api.ask("POST", "/", {}, b"1")
+            await api.socket("/", [], "exec").__aenter__()
+    assert received == [("dying", b"")]
+
+
+@pytest.mark.parametrize("method", ["POST", "PUT", "PATCH", "DELETE"])
+async def test_a_write_with_an_unknown_outcome_is_not_repeated(method):
+    async with masters("dying", "up") as (api, received):
+        with pytest.raises(errors.StatusError):
+            await api.ask(method, "/", {}, b"1")
     assert received == [("dying", b"1")]
 
 
@@ -76,16 +108,50 @@ async def test_a_kubeconfig_with_a_replaced_ca_is_told_once_how_to_get_the_new_c
             assert raised.value.message.count("`kybern cluster up`") == 1
 
 
-def test_a_drill_or_a_tunnel_is_no_other_master(tmp_path):
-    names = ["shop", "shop/m1", "shop/m2", "shop/ssh.tunnel", "shop-2", "shop-2/m1"]
+def kubeconfig_with(folder, entries, context_of=str):
     document = {
-        "clusters": [{"name": name, "cluster": {"server": f"https://{name}"}} for name in names],
-        "contexts": [{"name": name, "context": {"cluster": name, "user": "ada"}} for name in names],
+        "clusters": [{"name": name, "cluster": {"server": f"https://{name}"}} for name in entries],
+        "contexts": [{"name": context_of(name), "context": {"cluster": name, "user": "ada"}} for name in entries],
         "users": [{"name": "ada", "user": {}}],
     }
-    (file := tmp_path / "config").write_text(yaml.safe_dump(document))
-    assert dict(read_access([file], "shop").masters) == {"m1": "https://shop/m1", "m2": "https://shop/m2"}
-    assert read_access([file], "shop/m1").masters == ()
+    (file := folder / "config").write_text(yaml.safe_dump(document))
+    return file
+
+
+@pytest.mark.parametrize("context", ["shop", "shop/m1", "shop/ssh.tunnel"])
+def test_a_drill_or_a_tunnel_is_no_other_master(tmp_path, context):
+    file = kubeconfig_with(tmp_path, ["shop", "shop/m1", "shop/m2", "shop/ssh.tunnel", "shop-2", "shop-2/m1"])
+    assert dict(read_access([file], context).masters) == {"m1": "https://shop/m1", "m2": "https://shop/m2"}
+
+
+@pytest.mark.parametrize(
+    ("entry", "others"),
+    [("shop", ["web", "web-2"]), ("shop-web", ["web", "web-2"]), ("shop-2", ["a", "b"]), ("shop-2-a", ["a", "b"])],
+)
+def test_the_context_of_a_master_on_a_server_has_the_masters_of_its_own_cluster(tmp_path, entry, others):
+    entries = ["shop", "shop-web", "shop-web-2", "shop-2", "shop-2-a", "shop-2-b"]
+    file = kubeconfig_with(tmp_path, entries, "ada@{}".format)
+    file.write_text(file.read_text().replace("https://shop-2\n", "https://shop-2-a\n"))
+    assert [name for name, _ in read_access([file], f"ada@{entry}").masters] == others
+
+
+def test_a_command_remembers_the_masters_that_its_kubeconfig_lacks(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    file = kubeconfig_with(tmp_path, ["shop", "drill"])
+
+    def command(context):
+        return Failover(load_access(file, context, tmp_path / "no host"), AsyncMock())
+
+    command("shop").learn({HEADER_RESTORE: NOT_RESTORED, HEADER_MASTERS: "192.0.2.2:6443"})
+    assert [command(each).known.learned for each in ("shop", "drill")] == [("https://192.0.2.2:6443",), ()]
+
+
+def test_a_colleague_gets_all_masters_and_the_restore_from_the_context_of_one_master(tmp_path):
+    access = read_access([kubeconfig_with(tmp_path, ["shop", "shop-m1", "shop-m2"], "ada@{}".format)], "ada@shop-m1")
+    known_cluster(access).restore_id = "copy"
+    (file := tmp_path / "bob").write_text(kubeconfig_for("bob", "token", "default", access))
+    bob = read_access([file])
+    assert (bob.cluster, bob.masters, restore_id_of(bob)) == ("shop", access.masters, "copy")
 
 
 async def test_requests_beyond_the_limit_wait_and_reuse_connections():

@@ -17,6 +17,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import recovery
 from kybern.api.helpers.credentials import USERS_NAMESPACE
+from kybern.client._failover import EXTENSION, SERVER_NAME, noted_restore_id
 from kybern.client.kubeconfig import Access
 from kybern.client.objects import path
 from kybern.client.rest import Api
@@ -28,10 +29,6 @@ Document = dict[str, Any]
 
 _SECTIONS = {"clusters": "cluster", "users": "user", "contexts": "context"}
 _ANSWER_TIMEOUT = 8.0
-# Every master's certificate is valid for this name, so any address that leads to it works.
-_SERVER_NAME = "kubernetes"
-# This kubeconfig extension ties an entry to its cluster file. The name cannot, because two clusters may share a name.
-_MASTERS = "kybern.io/masters"
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +45,7 @@ class Credentials:
     def access(self, server: str) -> Access:
         """Return the client configuration for reaching the API at the URL `server` with these credentials."""
         ca, certificate, key = map(base64.b64decode, (self.ca, self.certificate, self.key))
-        return Access(server, server_name=_SERVER_NAME, authority=ca, certificate=certificate, key=key)
+        return Access(server, server_name=SERVER_NAME, authority=ca, certificate=certificate, key=key)
 
 
 def read(files: Sequence[Path]) -> dict[Path, Document]:
@@ -100,20 +97,9 @@ def _pem(encoded: object) -> bytes:
 def _restore_id(certificate: object) -> str:
     """The id of the restore that an administrator's certificate names; empty for a cluster that was not restored."""
     try:
-        groups = pki.identity_of_pem(_pem(certificate)).groups
+        return pki.restore_id_of(pki.identity_of_pem(_pem(certificate)))
     except ValueError:
         return ""
-    prefix = pki.RESTORED_GROUP_PREFIX
-    return next((group.removeprefix(prefix) for group in groups if group.startswith(prefix)), "")
-
-
-def _noted_restore_id(cluster: Document) -> str:
-    """Return the restore id from the extension of a cluster entry. Unlike a certificate, a token has no such id."""
-    for extension in cluster.get("extensions") or ():
-        match extension:
-            case {"name": name, "extension": {"restore": str(restore_id)}} if name == _MASTERS:
-                return restore_id
-    return ""
 
 
 def _is_same_cluster(document: Document, name: str, credentials: Credentials, masters: Sequence[str]) -> bool:
@@ -121,7 +107,7 @@ def _is_same_cluster(document: Document, name: str, credentials: Credentials, ma
     if not _is_ours(_entries(document, "clusters").get(name, {}), credentials.ca):
         return False
     certificate = _entries(document, "users").get(name, {}).get("client-certificate-data")
-    restore_id = _restore_id(certificate) if certificate else _noted_restore_id(_entries(document, "clusters")[name])
+    restore_id = _restore_id(certificate) if certificate else noted_restore_id(_entries(document, "clusters")[name])
     if restore_id == _restore_id(credentials.certificate):
         return True
     # A cluster that runs on all masters of the original has replaced the original.
@@ -185,10 +171,10 @@ def merged(
     certificate and key.
     """
     urls = {f"{name}/{key}" if key else name: url for key, url in servers.items()}
-    cluster: Document = {"certificate-authority-data": credentials.ca, "tls-server-name": _SERVER_NAME}
+    cluster: Document = {"certificate-authority-data": credentials.ca, "tls-server-name": SERVER_NAME}
     if masters:
         noted = {"ssh": list(masters), "restore": _restore_id(credentials.certificate)}
-        cluster["extensions"] = [{"name": _MASTERS, "extension": noted}]
+        cluster["extensions"] = [{"name": EXTENSION, "extension": noted}]
     shared_key = {"client-certificate-data": credentials.certificate, "client-key-data": credentials.key}
     ours: dict[str, dict[str, Document]] = {
         "clusters": {entry: {"server": url, **cluster} for entry, url in urls.items()},
@@ -237,7 +223,7 @@ def masters_of(documents: Sequence[Document], context: str) -> list[str]:
 
     for extension in first("clusters", first("contexts", context).get("cluster")).get("extensions") or ():
         match extension:
-            case {"name": name, "extension": {"ssh": [*destinations]}} if name == _MASTERS:
+            case {"name": name, "extension": {"ssh": [*destinations]}} if name == EXTENSION:
                 return list(map(str, destinations))
     return []
 

@@ -12,7 +12,7 @@ from itertools import chain
 import msgspec
 
 from kybern import reasons, struct
-from kybern.admin import waiting
+from kybern.admin import waiting, writers
 from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, format_name, name_of
 from kybern.admin.compose.ownership import Document
 from kybern.api.errors import StatusError
@@ -186,7 +186,7 @@ class Rollout:
             is_own = pod.controller is not None and pod.controller.uid == workload["metadata"]["uid"]
             is_new = pod.metadata.labels.get("controller-revision-hash") == workload["status"].get("updateRevision")
             if is_own and not is_new and not pod.ready:
-                await self._client.delete(("Pod", pod.name))
+                await writers.delete_pod(self._client.api, pod.namespace, pod.name, uid=pod.uid)
 
     async def _until(self, name: ObjectName, holds: Callable[[Document | None], bool], problem: str) -> Document | None:
         document: Document | None = None

@@ -85,6 +85,9 @@ def _has_only_crashed(status: ContainerStatus, created: datetime, now: datetime)
     last = status.state.terminated or status.last_state.terminated
     if last is None or last.exit_code == 0 or last.started_at is None or last.finished_at is None:
         return False
+    if last.reason in ("Unknown", "ContainerStatusUnknown"):
+        # It has gone down with its node.
+        return False
     # Many services crash a few times while their database starts, and then run.
     running = status.state.running
     if (

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
-from kybern.admin.compose.images.known_images import cache_folder
+from kybern.admin.host.paths import cache_folder
 from kybern.errors import UserError
 
 _WAIT = "import fcntl; fcntl.flock(0, fcntl.LOCK_EX)"

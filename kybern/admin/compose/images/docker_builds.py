@@ -20,6 +20,7 @@ import msgspec
 
 from kybern.admin.compose.convert.service.build import Build
 from kybern.admin.compose.images import build_lock, known_images, layouts
+from kybern.admin.host.paths import cache_folder
 from kybern.admin.waiting import all_of
 from kybern.api.errors import StatusError
 from kybern.client.rest import Api
@@ -83,7 +84,7 @@ def _build_image(build: Build, report: Callable[[str], object]) -> str:
         if (made := _build(build, *load)) is not None:
             layouts.give_up(build.image)
     if made is None:
-        of_cache = f". If Docker could not write to {known_images.cache_folder()}, delete that" if layout else ""
+        of_cache = f". If Docker could not write to {cache_folder()}, delete that" if layout else ""
         of_platform = _EMULATION_HINT.format(platform, architecture_of(platform)) if platform else ""
         raise UserError(f"nothing was changed: the build of {build.service} failed", of_platform + _HINT + of_cache)
     image_id = _id_of(made, build.image)

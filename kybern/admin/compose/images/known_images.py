@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from kybern.admin.host.paths import cache_folder
 from kybern.images.manifests import Variant, check_variants, is_digest
 
 MAX_BYTES = 1 << 20
@@ -43,8 +44,3 @@ def _file(image_id: str) -> Path:
     if not is_digest(image_id):
         raise ValueError(image_id)
     return cache_folder() / "images" / image_id.partition(":")[2]
-
-
-def cache_folder() -> Path:
-    """Where this user's commands keep what may be deleted at any time. Raises RuntimeError without a home."""
-    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kybern"

@@ -16,7 +16,7 @@ from typing import IO
 
 import msgspec
 
-from kybern.admin.compose.images.known_images import cache_folder
+from kybern.admin.host.paths import cache_folder
 from kybern.images.archive import Config, variant_of
 from kybern.images.manifests import MAX_MANIFEST_BYTES, OCI_LAYER, Descriptor, Manifest, Variant, blobs_of, digest_of
 from kybern.images.push import Saved

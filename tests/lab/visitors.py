@@ -20,6 +20,8 @@ class Visits:
     requests: int = 0
     slowest: float = 0.0
     failures: list[str] = field(default_factory=list)
+    # The time of day at which the last request was sent that failed, or took more than a second.
+    troubled_until: float = 0.0
 
 
 @contextmanager

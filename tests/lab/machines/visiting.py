@@ -17,6 +17,7 @@ from contextlib import closing
 
 _INTERVAL = 0.05
 _TIMEOUT = 5.0
+_SLOW = 1.0
 _MAX_REQUESTS = 40_000
 
 
@@ -59,11 +60,15 @@ def main(address: str, name_server: str = "") -> None:
         time.sleep(_INTERVAL)
     with ThreadPoolExecutor(100) as pool:
         visits: list[Future[tuple[float, str]]] = []
+        sent: list[float] = []
         while len(visits) < _MAX_REQUESTS and not select.select([sys.stdin], [], [], _INTERVAL)[0]:
+            sent.append(time.time())
             visits.append(pool.submit(visit, address, name_server))
     results = [one.result() for one in visits]
     failures = [failure for _, failure in results if failure]
-    print(json.dumps({"requests": len(results), "slowest": round(max(results)[0], 2), "failures": failures}))
+    troubled = [at for at, (took, failure) in zip(sent, results, strict=True) if failure or took > _SLOW]
+    figures = {"requests": len(results), "slowest": round(max(results)[0], 2), "failures": failures}
+    print(json.dumps({**figures, "troubled_until": max(troubled, default=0.0)}))
 
 
 if __name__ == "__main__":

@@ -12,6 +12,11 @@ before-0.6:
     do: after the upgrade, restart those whose processes signal each other, such as PostgreSQL and nginx
     else: they [cannot send signals](install.md#less-cpu-time-with-crun) until their container next restarts
     check: [stacked-crun]
+  - id: context-of-a-master-fails-over
+    if: a script that checks one master by running a `kybern` command with that master's context
+    do: use `kubectl get --raw /readyz` with that context
+    else: another master [answers in its place](clients.md#when-a-master-is-down)
+    ask: []
   - id: compose-run-applies-no-other-service
     if: a script that relies on `compose run` or `compose up SERVICE` to update the variables or sites of other running
       services

@@ -138,11 +138,10 @@ def test_from_an_image_to_https_an_update_a_restored_database_and_a_restored_clu
         lost = site[laptop("kubectl get pod db-0 --output jsonpath={.spec.nodeName}")]
         lost.switch_off()
         survivor = next(host for host in site.values() if host is not lost)
-        switch, why, restore, remove = (
+        why, restore, remove = (
             line.replace("NODE", lost.name).replace("OTHER", survivor.name)
             for line in session("docs/tutorial.md", "Lose a machine")
         )
-        laptop(switch)
         laptop.wait_until(f"{why} | grep -- '{restore}$'")
         laptop(restore)
         wait_for(lambda: curl(survivor) == "Guest book 2\nfirst entry\n")

@@ -69,6 +69,8 @@ COMMANDS = (
     # A lost machine is a finding, which makes the exit code 1.
     "kybern status --output json | grep --invert-match 'Nothing is checked'",
 )
+# With a master's own keys, these use gRPC.
+ON_A_MASTER = ("sudo kybern token list", "sudo kybern status | grep Serving")
 
 
 @pytest.fixture(scope="module")
@@ -115,7 +117,7 @@ def lose_power(site: Site, name: str, *, during_deploy: bool = False) -> None:
     bystander = site[MACHINES[MACHINES.index(name) - 1]]
     kubectl = f"kubectl --context kybern/{bystander.name} --request-timeout 3s"
     prepare(laptop, lost, bystander)
-    usual = {command: seconds_for(laptop, command) for command in COMMANDS}
+    usual = time_commands(laptop, bystander)
     leads = [line.split()[0] for line in lost.run("kybern status").stdout.splitlines() if leads_at(line, name)]
     print(f"\n{name} leads {leads}; load {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
 
@@ -128,21 +130,22 @@ def lose_power(site: Site, name: str, *, during_deploy: bool = False) -> None:
             laptop.wait_until(f"{kubectl} get deployment web --output yaml | grep 'value: \"2\"'")
             assert not deploy.done()
         began = cut_power(lost)
-        at_once = pool.submit(lambda: {command: seconds_for(laptop, command) for command in COMMANDS})
+        at_once = pool.submit(time_commands, laptop, bystander)
         laptop.wait_until(f"{kubectl} create configmap without-{name} || {kubectl} get configmap without-{name}")
         wait_for(lambda: all_watches_saw(bystander, f"without-{name}"))
         print(f"{name}: all watches from a pod have seen a change after {time.time() - began:.1f} s")
         if deploy is not None:
             print(f"{deploy.result()}{name}: the deploy has finished after {time.time() - began:.1f} s")
+        laptop.wait_until(f"{kubectl} get pods --field-selector spec.nodeName={name} >left && ! grep Running left")
         laptop.wait_until(f"{kubectl} rollout status deployment/web")
         assert "outcome is unknown" in session.result().stderr
         laptop(f"{EXEC} true")
         first = at_once.result()
-        later = {command: seconds_for(laptop, command) for command in COMMANDS}
+        later = time_commands(laptop, bystander)
         repaired = time.time()
         time.sleep(2)
     print(f"{name}: requests succeed again after {max(visits.troubled_until - began, 0):.1f} s")
-    for each in COMMANDS:
+    for each in usual:
         print(
             f"{name}: {each[:45]}: {usual[each]:.1f} s as usual, {first[each]:.1f} s at once, {later[each]:.1f} s later"
         )
@@ -189,7 +192,14 @@ def leads_at(row: str, name: str) -> bool:
     return row.split()[1:2] == [name] and "yes" in row.split()
 
 
-def seconds_for(laptop: Laptop, command: str) -> float:
-    began = time.monotonic()
-    laptop(command)
-    return time.monotonic() - began
+def time_commands(laptop: Laptop, master: Host) -> dict[str, float]:
+    """The seconds that each command takes. All begin at once, so that each meets the cluster in the same state."""
+
+    def seconds_for(command: str) -> float:
+        began = time.monotonic()
+        (master if command in ON_A_MASTER else laptop)(command)
+        return time.monotonic() - began
+
+    commands = (*COMMANDS, *ON_A_MASTER)
+    with ThreadPoolExecutor(len(commands)) as pool:
+        return dict(zip(commands, pool.map(seconds_for, commands), strict=True))

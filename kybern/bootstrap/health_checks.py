@@ -21,6 +21,7 @@ from kybern import findings
 from kybern.api.helpers import reboots
 from kybern.api.helpers.node_claims import twin_of
 from kybern.api.helpers.node_findings import findings_of
+from kybern.bootstrap.silent_hosts import unless_off
 from kybern.config.models import Tls
 from kybern.document import Document
 from kybern.findings import Finding, HealthReport, Ref
@@ -200,7 +201,7 @@ def channel(address: str, tls: Tls) -> grpc.aio.Channel:
 async def health(address: str, tls: Tls) -> Health:
     """Query a daemon's health service."""
     async with channel(address, tls) as connection:
-        return await health_over(connection)
+        return await unless_off(address, health_over(connection)) or Health("Down", "no answer in time")
 
 
 async def health_over(connection: grpc.aio.Channel) -> Health:
@@ -221,6 +222,10 @@ async def health_over(connection: grpc.aio.Channel) -> Health:
 
 async def store_status(address: str, tls: Tls, *, thorough: bool = False) -> StoreStatus | None:
     """A store member's status; None if it does not answer. If `thorough`, it tries its disk and lists the members."""
+    return await unless_off(address, _store_status(address, tls, thorough=thorough))
+
+
+async def _store_status(address: str, tls: Tls, *, thorough: bool) -> StoreStatus | None:
     async with channel(address, tls) as connection:
         request = maintenance_pb2.StatusRequest(examine=thorough)
         try:

@@ -21,6 +21,7 @@ from kybern.api.types import Lease
 from kybern.api.types.base import decode
 from kybern.bootstrap import health_checks
 from kybern.bootstrap.health_checks import StoreStatus
+from kybern.bootstrap.silent_hosts import unless_off
 from kybern.client.store import StoreClient, StoreRefusedError, StoreUnavailableError, prefix_end
 from kybern.config.addresses import split
 from kybern.config.models import MasterConfig
@@ -178,14 +179,16 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
 
         The report is None if the master does not answer, and the offset is NaN if it is unknown.
         """
-        config, clock = self._config, self._server.clock
-        if name == config.name and self._in_main:
+        if name == self._config.name and self._in_main:
             return await self._own_report(), 0.0
-        port = split(config.grpc_address)[1]
+        port = split(self._config.grpc_address)[1]
+        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return await unless_off(address, self._query_peer(name, address)) or (None, math.nan)
+
+    async def _query_peer(self, name: str, address: str) -> tuple[MasterReport | None, float]:
+        config, clock, (host, port) = self._config, self._server.clock, split(address)
         try:
-            async with health_checks.channel(
-                f"[{host}]:{port}" if ":" in host else f"{host}:{port}", config.client_tls
-            ) as channel:
+            async with health_checks.channel(address, config.client_tls) as channel:
                 stub: health_pb2_grpc.MasterHealthAsyncStub = health_pb2_grpc.MasterHealthStub(channel)
                 before = clock.now().timestamp()
                 response = await stub.Report(pb.HealthReportRequest(), timeout=health_checks.REQUEST_TIMEOUT)

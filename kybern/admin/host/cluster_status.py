@@ -130,8 +130,10 @@ async def _stores(file: ClusterFile, tls: Tls | None) -> tuple[list[DaemonRow], 
     if tls is None:
         return [], set()  # nodes have no credentials for the store
     addresses = {n: f"{a}:{file.ports.store}" for n, a in file.members.items()}
-    healths = await asyncio.gather(*(health_checks.health(a, tls) for a in addresses.values()))
-    member_statuses = await asyncio.gather(*(health_checks.store_status(a, tls) for a in addresses.values()))
+    healths, member_statuses = await asyncio.gather(
+        asyncio.gather(*(health_checks.health(a, tls) for a in addresses.values())),
+        asyncio.gather(*(health_checks.store_status(a, tls) for a in addresses.values())),
+    )
     statuses = dict(zip(addresses, member_statuses, strict=True))
     leader = health_checks.store_leader(statuses)
     rows = []

@@ -17,13 +17,10 @@ import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.wellknown import HEADER_MASTERS, HEADER_RESTORE, NOT_RESTORED
-
-if TYPE_CHECKING:
-    from kybern.client.kubeconfig import Access
 
 T = TypeVar("T")
 
@@ -33,7 +30,7 @@ EXTENSION = "kybern.io/masters"
 SERVER_NAME = "kubernetes"
 
 # Seconds of silence after which a request's master is probed. They double while it answers, up to those of a stream.
-_REQUEST_SILENCE = 0.75
+_REQUEST_SILENCE = 0.6
 _STREAM_SILENCE = 5.0
 # Seconds by which a master's probe precedes those of the others, and for which a master that is ready is preferred.
 _HEAD_START = 1.0
@@ -90,6 +87,33 @@ class KnownCluster:
     on_learn: Callable[[], None] = lambda: None
     # Is called with the URLs of the master that is left and of a ready one that takes its place.
     on_turn: Callable[[str, str], None] = lambda _left, _chosen: None
+
+
+class Access(Protocol):
+    """What this module needs of `kybern.client.kubeconfig.Access`."""
+
+    @property
+    def server(self) -> str:
+        """The URL of the context."""
+
+    @property
+    def server_name(self) -> str:
+        """The name in that server's certificate, if it is not the host's."""
+
+    @property
+    def masters(self) -> tuple[tuple[str, str], ...]:
+        """The names and URLs of the masters in the kubeconfig."""
+
+    @property
+    def certificate(self) -> bytes:
+        """The user's certificate."""
+
+    @property
+    def insecure(self) -> bool:
+        """Whether servers are not verified."""
+
+    @property
+    def _clusters(self) -> dict[str, KnownCluster]: ...
 
 
 def known_cluster(access: Access) -> KnownCluster:

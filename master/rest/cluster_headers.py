@@ -43,8 +43,7 @@ class ClusterHeaders:
 
     def _masters(self) -> list[str]:
         """The `HOST:PORT` of each master, whether it is up or not."""
-        entry = self._lookup and self._lookup.cached(ENDPOINT_SLICES, API_SERVICE.namespace, API_SERVICE.name)
-        if entry is None:
+        if self._lookup is None or (entry := self._lookup.cached(ENDPOINT_SLICES, *API_SERVICE)) is None:
             return []
         api = decode(entry.raw, EndpointSlice)
         hosts = (f"[{host}]" if host.version == 6 else str(host) for host in master_addresses([api]))

@@ -60,7 +60,7 @@ spec:
     - {{name: kubectl, hostPath: {{path: /usr/local/bin/kubectl}}}}
     - {{name: seen, hostPath: {{path: /var/seen}}}}
 """
-DEPLOY = "VERSION=2 kybern compose -n default up --detach 2>&1"
+DEPLOY = "VERSION=2 kybern compose -n default up --wait 2>&1"
 EXEC = "kybern compose -n default exec -T web busybox"
 COMMANDS = (
     "kybern compose -n default ps",
@@ -68,9 +68,12 @@ COMMANDS = (
     "kybern logs pod/watcher --no-follow",
     # A lost machine is a finding, which makes the exit code 1.
     "kybern status --output json | grep --invert-match 'Nothing is checked'",
+    # These run on a master, and use gRPC with its keys.
+    "sudo kybern token list",
+    "sudo kybern status | grep Serving",
 )
-# With a master's own keys, these use gRPC.
-ON_A_MASTER = ("sudo kybern token list", "sudo kybern status | grep Serving")
+# Two commands begin with the power cut. More would wait for each other's CPU time.
+AT_ONCE = (COMMANDS[0], COMMANDS[-1])
 
 
 @pytest.fixture(scope="module")
@@ -117,7 +120,7 @@ def lose_power(site: Site, name: str, *, during_deploy: bool = False) -> None:
     bystander = site[MACHINES[MACHINES.index(name) - 1]]
     kubectl = f"kubectl --context kybern/{bystander.name} --request-timeout 3s"
     prepare(laptop, lost, bystander)
-    usual = time_commands(laptop, bystander)
+    usual = {command: seconds_for(command, laptop, bystander) for command in COMMANDS}
     leads = [line.split()[0] for line in lost.run("kybern status").stdout.splitlines() if leads_at(line, name)]
     print(f"\n{name} leads {leads}; load {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
 
@@ -130,7 +133,7 @@ def lose_power(site: Site, name: str, *, during_deploy: bool = False) -> None:
             laptop.wait_until(f"{kubectl} get deployment web --output yaml | grep 'value: \"2\"'")
             assert not deploy.done()
         began = cut_power(lost)
-        at_once = pool.submit(time_commands, laptop, bystander)
+        at_once = {command: pool.submit(seconds_for, command, laptop, bystander) for command in AT_ONCE}
         laptop.wait_until(f"{kubectl} create configmap without-{name} || {kubectl} get configmap without-{name}")
         wait_for(lambda: all_watches_saw(bystander, f"without-{name}"))
         print(f"{name}: all watches from a pod have seen a change after {time.time() - began:.1f} s")
@@ -138,17 +141,17 @@ def lose_power(site: Site, name: str, *, during_deploy: bool = False) -> None:
             print(f"{deploy.result()}{name}: the deploy has finished after {time.time() - began:.1f} s")
         laptop.wait_until(f"{kubectl} get pods --field-selector spec.nodeName={name} >left && ! grep Running left")
         laptop.wait_until(f"{kubectl} rollout status deployment/web")
-        assert "outcome is unknown" in session.result().stderr
+        # A deploy may replace the session's pod before the power is cut.
+        assert "outcome is unknown" in session.result().stderr or during_deploy
         laptop(f"{EXEC} true")
-        first = at_once.result()
-        later = time_commands(laptop, bystander)
+        first = {command: f"{took.result():.1f} s right after the cut, " for command, took in at_once.items()}
+        later = {command: seconds_for(command, laptop, bystander) for command in COMMANDS}
         repaired = time.time()
         time.sleep(2)
     print(f"{name}: requests succeed again after {max(visits.troubled_until - began, 0):.1f} s")
-    for each in usual:
-        print(
-            f"{name}: {each[:45]}: {usual[each]:.1f} s as usual, {first[each]:.1f} s at once, {later[each]:.1f} s later"
-        )
+    for each in COMMANDS:
+        figures = f"{usual[each]:.1f} s as usual, {first.get(each, '')}{later[each]:.1f} s later"
+        print(f"{name}: {each.partition(' |')[0]}: {figures}")
     assert not [failure for failure in visits.failures if failure > time.strftime("%X", time.localtime(repaired + 1))]
 
     advice = laptop.run("kybern compose -n default ps").stderr.rpartition("For kubectl: ")[2]
@@ -192,14 +195,7 @@ def leads_at(row: str, name: str) -> bool:
     return row.split()[1:2] == [name] and "yes" in row.split()
 
 
-def time_commands(laptop: Laptop, master: Host) -> dict[str, float]:
-    """The seconds that each command takes. All begin at once, so that each meets the cluster in the same state."""
-
-    def seconds_for(command: str) -> float:
-        began = time.monotonic()
-        (master if command in ON_A_MASTER else laptop)(command)
-        return time.monotonic() - began
-
-    commands = (*COMMANDS, *ON_A_MASTER)
-    with ThreadPoolExecutor(len(commands)) as pool:
-        return dict(zip(commands, pool.map(seconds_for, commands), strict=True))
+def seconds_for(command: str, laptop: Laptop, master: Host) -> float:
+    began = time.monotonic()
+    (master if command.startswith("sudo ") else laptop)(command)
+    return time.monotonic() - began

@@ -16,7 +16,7 @@ before-0.6:
     if: a script that checks one master by running a `kybern` command with that master's context
     do: use `kubectl get --raw /readyz` with that context
     else: another master [answers in its place](clients.md#when-a-master-is-down)
-    ask: []
+    ask: [several-nodes]
   - id: compose-run-applies-no-other-service
     if: a script that relies on `compose run` or `compose up SERVICE` to update the variables or sites of other running
       services

@@ -209,6 +209,12 @@ INGRESS_PROXY_DOWN = _reason("IngressProxyDown")
 # The node's [firewall](../firewall.md) keeps visitors from its Ingress proxy. An Ingress or a Gateway has this
 # finding if that holds for all of its nodes.
 INGRESS_PORT_CLOSED = _reason("IngressPortClosed")
+# The [cloud's controller](clouds.md) has not initialized the node for a minute.
+NODE_AWAITS_CLOUD = _reason("NodeAwaitsCloud")
+# The node has changed its address since the cloud identified it, so its provider ID may name another machine.
+PROVIDER_ID_OUTDATED = _reason("ProviderIdOutdated")
+# The Service [in front of the Ingress proxies](clouds.md#the-load-balancer-for-all-sites) has a wrong port or policy.
+PROXY_SERVICE_INVALID = _reason("ProxyServiceInvalid")
 # The power-off hook has failed for a lost node.
 POWER_OFF_FAILED = _reason("PowerOffFailed")
 # The node cannot keep the logs of deleted pods.
@@ -556,6 +562,8 @@ VOLUME_LOST = _reason("VolumeLost")
 VOLUME_DATA_MISSING = _reason("VolumeDataMissing")
 # The same, and a backup can be restored.
 VOLUME_NODE_LOST = _reason("VolumeNodeLost", BLOCKS_SCHEDULING, SYMPTOM_OF_NODE_DOWN)
+# The node with a claim's data was deleted, and the claim has no backup.
+VOLUME_NODE_DELETED = _reason("VolumeNodeDeleted")
 VOLUME_RESTORABLE = _reason("VolumeRestorable")
 # A [replicated volume](replication.md) has no copies yet, only one that is current, or none that can be used.
 VOLUME_NOT_CREATED = _reason("VolumeNotCreated", BLOCKS_MOUNT)

@@ -25,6 +25,8 @@ _Count = Annotated[int, msgspec.Meta(gt=0, le=_MAX_INT32)]
 _Weight = Annotated[float, msgspec.Meta(ge=0, le=1e9)]
 # In `load_balancer_addresses`.
 NODES_OWN = "nodes"
+# As `cloud_provider`.
+EXTERNAL_CLOUD = "external"
 # In `public_address_of`.
 NO_ADDRESS = "none"
 # The most pushed images that a cluster holds, and how many of each repository a new cluster keeps.
@@ -239,8 +241,8 @@ class Cluster(_Config):
     public_address_of: Annotated[dict[str, str], OMIT_DEFAULT] = msgspec.field(default_factory=dict)
     # Whether the Ingress proxy also listens on the nodes' IPv6 addresses. With `pod_cidr_v6` it always does.
     ingress_ipv6: Annotated[bool, OMIT_DEFAULT] = False
-    # The socket of the cloud provider (kybern.v1.CloudProvider) on every master: `unix:///run/cloud.sock`.
-    # Empty for bare machines.
+    # `external`: a cloud's own cloud-controller-manager initializes nodes and makes load balancers. Or the socket of a
+    # provider (kybern.v1.CloudProvider) on every master: `unix:///run/cloud.sock`. Empty for bare machines.
     cloud_provider: str = ""
     # How packets get to the pods of other nodes. `auto`: by the first that works of a route, VXLAN and WireGuard;
     # `vxlan`: through VXLAN; `direct`: only by routes; `wireguard`: always encrypted. With all of these, traffic across
@@ -312,6 +314,21 @@ class Cluster(_Config):
     # Whether this cluster was restored from a backup and does not replace the original yet. `kybern backup restore`
     # sets it, and `kybern backup take-over` ends it.
     drill: Annotated[bool, OMIT_DEFAULT] = False
+
+    @property
+    def has_external_cloud(self) -> bool:
+        """Whether a cloud's own controller looks after nodes and load balancers."""
+        return self.cloud_provider == EXTERNAL_CLOUD
+
+    @property
+    def cloud_socket(self) -> str:
+        """The socket of the gRPC cloud provider; empty if there is none."""
+        return "" if self.has_external_cloud else self.cloud_provider
+
+    @property
+    def balances_on_nodes(self) -> bool:
+        """Whether Services of type LoadBalancer get the nodes' own addresses."""
+        return NODES_OWN in self.load_balancer_addresses and not self.has_external_cloud
 
     @property
     def stated_addresses(self) -> dict[str, str]:

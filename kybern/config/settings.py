@@ -41,7 +41,7 @@ IMMUTABLE = {
 }
 # Settings that the node agent reads only when it starts. Daemons follow all others while they run.
 NODE_RESTART = (
-    "node_port_first", "node_port_last", "cloud_provider", "pod_transport", "vxlan_port", "wireguard_port",
+    "node_port_first", "node_port_last", "pod_transport", "vxlan_port", "wireguard_port",
     "node_lease_interval", "node_grace_period", "reserved_ports",
 )  # fmt: skip
 # Settings that a new cluster has and only masters use. Nodes' files lack them, so released agents can read those files.

@@ -90,9 +90,11 @@ def check_cluster(cluster: Cluster, named: FieldNamer = _in_cluster) -> Ranges:
     balancer_ranges_v6(cluster, named)
     ipv6_ranges(cluster, named)
     check_registries(named("registries"), cluster.registries)
-    scheme, _, path = cluster.cloud_provider.partition("://")
-    if cluster.cloud_provider and not (scheme == "unix" and PurePath(path).is_absolute()):
-        raise ValueError(f"{named('cloud_provider')}: {cluster.cloud_provider!r} is not of the form unix:///PATH")
+    scheme, _, path = cluster.cloud_socket.partition("://")
+    if cluster.cloud_socket and not (scheme == "unix" and PurePath(path).is_absolute()):
+        raise ValueError(
+            f"{named('cloud_provider')}: {cluster.cloud_provider!r} is neither external nor of the form unix:///PATH"
+        )
     if problems := names.subdomain(cluster_ranges.domain):
         raise ValueError(f"{named('domain')}: {cluster.domain!r} is not a DNS name: {problems[0]}")
     check_dns(named("dns"), cluster)

@@ -12,6 +12,7 @@ from kybern.config.live import LiveSettings
 from master.admission import heartbeats, skipped
 from master.admission.attributes import AdmissionRequest
 from master.admission.plugins.certificates import CertificateAdmission
+from master.admission.plugins.cloud_nodes import CloudNodes
 from master.admission.plugins.cluster_settings import ClusterSettings, RetentionStamps
 from master.admission.plugins.copied_workloads import CopiedWorkloads
 from master.admission.plugins.default_classes import DefaultClasses, PriorityAdmission, RuntimeClassAdmission
@@ -140,6 +141,7 @@ def default_chain(
             NamespaceLifecycle(lookup),
             NodeRestriction(lookup),
             NodeClaims(lookup),
+            CloudNodes(settings),
             CertificateAdmission(authorizer, clock or SystemClock()),
             ServiceAccountAdmission(lookup, rng),
             DefaultTolerationSeconds(settings),

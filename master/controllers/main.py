@@ -36,6 +36,7 @@ from master.controllers.autoscaling.controller import HorizontalPodAutoscalerCon
 from master.controllers.autoscaling.metrics_client import ApiGetter, no_metrics_api
 from master.controllers.backups.controller import VolumeBackupController
 from master.controllers.backups.recovery import RecoveryController
+from master.controllers.cloud.external import ExternalCloudController
 from master.controllers.cloud.nodes import CloudNodeController
 from master.controllers.cloud.public_addresses import PublicAddressController
 from master.controllers.garbage_collector.collector import GarbageCollector
@@ -126,6 +127,7 @@ TABLE: Mapping[str, ControllerFactory] = {
         EndpointSliceMirroringController,
         LoadBalancerController,
         CloudNodeController,
+        ExternalCloudController,
         IngressController,
         GatewayController,
         AcmeController,

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from kybern import reasons
+from kybern.api.helpers.cloud import uninitialized_taint
 from kybern.api.types import Node
 from kybern.api.types.base import View, decode
 from kybern.config.models import Cluster
@@ -56,7 +57,8 @@ class NodeFacts:
 def facts_of(raw: bytes, now: datetime) -> NodeFacts:
     """Decode a Node's JSON document into the summary that the health checks keep."""
     node, info = decode(raw, Node), decode(raw, _NodeVersion).status.node_info
-    troubled = node if published(node) or node_health(node, now).findings else None
+    # A node that waits for its cloud gets a finding later, although its document stays the same.
+    troubled = node if published(node) or uninitialized_taint(node) or node_health(node, now).findings else None
     version = from_git_version(info.kubelet_version) if "+kybern" in info.kubelet_version else ""
     return NodeFacts(
         node.name,

@@ -202,6 +202,7 @@ class Agent:
         self.registration = NodeRegistration(
             config, client, clock, nodes, self.claim, self._health, lambda: self._version
         )
+        self.registration.settings = lambda: self._settings.current
         self.registration.on_registered = lambda node: self._drivers.republish(node, replaces=self.claim.replaces)
 
     def _build_context(

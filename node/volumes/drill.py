@@ -1,6 +1,7 @@
 """Keeps the pods of a drill from the volumes outside the cluster that they name without a claim.
 
 The original may still use those volumes. Claims need no such check, because the restore has held them.
+A cloud's controller waits too: it would point the original's load balancers at the drill's nodes.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from pathlib import Path
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import drills
+from kybern.api.helpers.cloud import CLOUD_UNINITIALIZED
 from kybern.api.types import Pod
 from kybern.api.types.pods import Volume
 from kybern.config import settings
@@ -33,14 +35,26 @@ async def admit(pod: Pod, volumes: VolumeManager) -> None:
     Raises:
         VolumeError: when a volume must wait for the end of the drill, or the settings cannot be read.
     """
-    if has_started(pod) or (volume := await _first_shared(pod, volumes)) is None:
+    if has_started(pod):
+        return
+    if _is_cloud_controller(pod):
+        subject, withheld = "the pod", drills.NO_CLOUD_CONTROLLER
+    elif (volume := await _first_shared(pod, volumes)) is not None:
+        subject, withheld = f'volume "{volume.name}"', drills.NO_SHARED_VOLUMES
+    else:
         return
     try:
         is_drill = await _is_drill(volumes.sources)
     except (StatusError, ValueError) as error:
-        raise VolumeError(f'volume "{volume.name}" waits until the node can read the settings: {error}') from error
+        raise VolumeError(f"{subject} waits until the node can read the settings: {error}") from error
     if is_drill:
-        raise VolumeError(f'volume "{volume.name}" waits: {drills.withheld(drills.NO_SHARED_VOLUMES)}')
+        raise VolumeError(f"{subject} waits: {drills.withheld(withheld)}")
+
+
+def _is_cloud_controller(pod: Pod) -> bool:
+    """The toleration alone would not tell, because network plugins have it too."""
+    is_named = any("cloud-controller-manager" in container.name for container in pod.spec.containers)
+    return is_named and any(toleration.key == CLOUD_UNINITIALIZED for toleration in pod.spec.tolerations)
 
 
 async def _first_shared(pod: Pod, volumes: VolumeManager) -> Volume | None:

@@ -19,8 +19,6 @@ class Taint(View):
     time_added: datetime | None = None
 
 
-# Keeps pods off a node until the cloud provider has initialized it.
-CLOUD_UNINITIALIZED = "node.cloudprovider.kubernetes.io/uninitialized"
 # On a Node: the public addresses that the masters have granted it, with commas between them.
 PUBLIC_ADDRESSES = "kybern.io/public-addresses"
 

@@ -28,6 +28,10 @@ _NOT_STARTED = frozenset({"RunContainerError", "StartError", "CreateContainerErr
 _ON_ITS_WAY = frozenset({"", "ContainerCreating", "PodInitializing"})
 _KEY = r"couldn't find key (?P<key>\S+) in (?P<kind>Secret|ConfigMap) (?:[^/\s]+/)?(?P<name>\S+)"
 _OBJECT = r'(?i)(?P<kind>secret|configmap)s? "(?P<name>[^"]+)" (?:was )?not found'
+_IN_DRILL = {
+    drills.NO_SHARED_VOLUMES: "The pod names a volume outside the cluster, which is not mounted during a drill.",
+    drills.NO_CLOUD_CONTROLLER: "The pod is a cloud's controller, which would change the original's load balancers.",
+}
 _DRIVER = r"driver name (?P<name>\S+) not found in the list of registered CSI drivers"
 # A container restarted this recently counts as unhealthy, whatever its current state.
 _RECENT = timedelta(minutes=10)
@@ -138,8 +142,7 @@ def configuration(message: str, where: Ref) -> Finding:
         return Finding(reasons.SECRET_MISSING if kind == "Secret" else reasons.CONFIG_MAP_MISSING, cause, step, about)
     if matched := messages.search(_DRIVER, message):
         return driver_missing(matched["name"], "the pod's node", namespace)
-    if drills.withheld(drills.NO_SHARED_VOLUMES) in message:
-        cause = "The pod names a volume outside the cluster, which is not mounted during a drill."
+    if cause := next((cause for what, cause in _IN_DRILL.items() if drills.withheld(what) in message), ""):
         return Finding(drills.REASON, cause, Next("The pod starts by itself once the drill has ended", "kybern status"))
     if "runAsNonRoot" in message:
         cause = f"The pod may not run as root, and its image does: {sentence(message)}."

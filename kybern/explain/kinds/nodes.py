@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from kybern import reasons
 from kybern.api import selectors
 from kybern.api.helpers import node_findings, reboots
+from kybern.api.helpers.cloud import is_reported_off
 from kybern.api.helpers.node_claims import Twin, claim_of, twin_of
 from kybern.api.kinds.policy import POD_DISRUPTION_BUDGETS
 from kybern.api.resources import PODS
@@ -14,6 +15,7 @@ from kybern.api.types import Node, Pod
 from kybern.api.types.ingresses import proxy_problem
 from kybern.api.types.network import NETWORK_DEGRADED
 from kybern.explain.cluster_state import AnyObject, ClusterState
+from kybern.explain.kinds import cloud
 from kybern.explain.model import Diagnosis, State, also, broken, fine
 from kybern.findings import Finding, Next, Severity
 from kybern.formatting import ago, command_line, count, ref, sentence, several
@@ -49,7 +51,7 @@ def node_health(node: Node, now: datetime) -> Diagnosis:
     if twin is not None:
         says = verdict.says if verdict.state is State.BROKEN else "is ready, but a second machine has its name"
         verdict = broken(about, says, *verdict.findings, _twin(node, twin))
-    return also(verdict, own)
+    return also(verdict, [*own, *cloud.of_node(node, now)])
 
 
 def is_lost(node: Node) -> bool:
@@ -114,6 +116,9 @@ def _state(node: Node, now: datetime) -> tuple[str, Finding | None]:
                 f" It last reported {ago(ready.last_heartbeat_time, now)} ago, so its certificate may have expired."
             )
             step = Next("Start the machine. This gives it a new certificate, from your computer", "kybern cluster up")
+        if is_reported_off(node):
+            cause = f"Node {node.name} has been silent for {lasts}, and the cloud reports that its machine is off."
+            step = Next("Start the machine in the cloud, and see it come back", f"kubectl get node {node.name} --watch")
         # Whoever cordons a node expects it to go away.
         severity = Severity.WARNING if node.spec.unschedulable else Severity.CRITICAL
         return "is lost", Finding(reasons.NODE_LOST, cause, step, severity=severity)

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from kybern.api import quantity, wellknown
 from kybern.api.helpers import replication
+from kybern.api.helpers.cloud import CLOUD_SHUTDOWN, CLOUD_UNINITIALIZED
 from kybern.api.helpers.pods.node_affinity import matches, matches_node_affinity
 from kybern.api.helpers.pods.pod_requests import amount_of, total_requests
 from kybern.api.helpers.pods.tolerations import tolerated
@@ -55,6 +56,8 @@ _SICK = {
     wellknown.TAINT_MEMORY_PRESSURE: "low on memory",
     wellknown.TAINT_DISK_PRESSURE: "low on disk space",
     wellknown.TAINT_PID_PRESSURE: "low on process IDs",
+    CLOUD_UNINITIALIZED: "waiting for the cloud's controller",
+    CLOUD_SHUTDOWN: "switched off",
 }
 
 # Explanations and remedies for the scheduler's other reasons, by prefix.

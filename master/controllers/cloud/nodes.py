@@ -10,8 +10,8 @@ import logging
 from typing import Any
 
 from kybern.api import resources, wellknown
+from kybern.api.helpers.cloud import AGENT_ADDRESS_TYPES, CLOUD_SHUTDOWN, CLOUD_UNINITIALIZED
 from kybern.api.types import Node
-from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.key import Key
@@ -21,7 +21,6 @@ from master.controllers.nodes import taints
 
 log = logging.getLogger(__name__)
 
-SHUTDOWN = "node.cloudprovider.kubernetes.io/shutdown"
 # Polling intervals in seconds, for the machines of unready nodes and for routes.
 INTERVAL = 5.0
 SWEEP_INTERVAL = 60.0
@@ -90,15 +89,17 @@ class CloudNodeController(Controller):
         """Write the differences, taints last: removing them lets pods in."""
         addresses = {(a.type, a.address) for a in machine.addresses}
         if not addresses <= {(a.type, a.address) for a in node.status.addresses}:
-            own = [{"type": a.type, "address": a.address} for a in node.status.addresses if a.type in _AGENTS]
+            own = [
+                {"type": a.type, "address": a.address} for a in node.status.addresses if a.type in AGENT_ADDRESS_TYPES
+            ]
             extra_addresses = [{"type": kind, "address": address} for kind, address in sorted(addresses)]
             patch: dict[str, Any] = {"metadata": {"uid": node.uid}, "status": {"addresses": [*own, *extra_addresses]}}
             await self.client.patch(resources.NODES, node.name, patch, subresource="status")
         labels = {label: value for label, field in _LABELS.items() if (value := getattr(machine, field))}
-        kept = [t for t in node.spec.taints if t.key not in (CLOUD_UNINITIALIZED, SHUTDOWN)]
+        kept = [t for t in node.spec.taints if t.key not in (CLOUD_UNINITIALIZED, CLOUD_SHUTDOWN)]
         desired = [taints.document(taint) for taint in kept]
         if machine.stopped and not node.ready:
-            desired.append({"key": SHUTDOWN, "effect": "NoSchedule"})
+            desired.append({"key": CLOUD_SHUTDOWN, "effect": "NoSchedule"})
         spec: dict[str, Any] = {"taints": desired or None}
         if not node.spec.provider_id:
             spec["providerID"] = machine.provider_id
@@ -133,12 +134,8 @@ class CloudNodeController(Controller):
         return SWEEP_INTERVAL
 
 
-# Address types that the node agent reports.
-_AGENTS = ("InternalIP", "Hostname")
-
-
 def _is_stopped(node: Node) -> bool:
-    return any(taint.key == SHUTDOWN for taint in node.spec.taints)
+    return any(taint.key == CLOUD_SHUTDOWN for taint in node.spec.taints)
 
 
 def _facts(node: Node) -> object:

@@ -95,5 +95,5 @@ class CloudProvider:
 
 
 def provider_of(cluster: Cluster, events: EventRecorder) -> CloudProvider | None:
-    """The provider that the configuration names; None on bare machines."""
-    return CloudProvider(cluster.cloud_provider, events) if cluster.cloud_provider else None
+    """The provider that the configuration names; None on bare machines, and for a cloud's own controller."""
+    return CloudProvider(cluster.cloud_socket, events) if cluster.cloud_socket else None

@@ -22,7 +22,7 @@ from kybern.api.types.cluster import PUBLIC_ADDRESSES
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.config import changes
-from kybern.config.models import NO_ADDRESS, NODES_OWN, Cluster
+from kybern.config.models import NO_ADDRESS, Cluster
 from kybern.findings import CLUSTER, Finding, Next, Severity
 from kybern.formatting import command_line, several
 from kybern.key import Key
@@ -167,7 +167,7 @@ class PublicAddressController(Controller):
 
     def _is_undecided(self) -> bool:
         cluster = self.context.settings.current
-        return cluster.public_addresses == "undecided" and NODES_OWN in cluster.load_balancer_addresses
+        return cluster.public_addresses == "undecided" and cluster.balances_on_nodes
 
     async def reconcile(self, key: Key) -> float | None:
         """Write the addresses that have changed, and report what the settings keep closed."""

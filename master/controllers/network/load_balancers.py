@@ -1,7 +1,8 @@
 """Gives Services of type LoadBalancer their addresses. Writes their status, a finalizer, and events.
 
 A cloud makes load balancers where its provider does that; on bare machines addresses come from the cluster's pool or
-are the nodes' own. Services with a `loadBalancerClass` are somebody else's.
+are the nodes' own. Services with a `loadBalancerClass` are somebody else's. With `cloud_provider: external` all
+are, and an address that was given earlier stays until the cloud's controller replaces it.
 """
 
 from __future__ import annotations
@@ -83,7 +84,7 @@ class LoadBalancerController(Controller):
     async def reconcile(self, key: Key) -> float | None:
         """Choose addresses, and write them if they changed."""
         service = self._services.get(key)
-        if service is None:
+        if service is None or self.context.cluster.has_external_cloud:
             return None
         cloud = self._cloud
         if cloud is not None and not (await cloud.does()).load_balancers:

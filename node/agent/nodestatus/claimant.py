@@ -184,7 +184,8 @@ class Claimant:
         return witness.revision > revision and claim_rules.was_restored(revision, witness.revision)
 
     async def _create(self, document: dict[str, Any]) -> Node:
-        document["metadata"]["annotations"] = {CLAIM: encode(claim_rules.next_claim(None, self._me, self._record))}
+        claim = encode(claim_rules.next_claim(None, self._me, self._record))
+        document["metadata"].setdefault("annotations", {})[CLAIM] = claim
         # First: the Node may be created although no answer arrives.
         refused, self._record = self._record, msgspec.structs.replace(self._record, refused=False)
         try:

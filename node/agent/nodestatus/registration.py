@@ -18,15 +18,15 @@ from kybern import reasons
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import node_findings, replication
+from kybern.api.helpers.cloud import AGENT_ADDRESS_TYPES, CLOUD_UNINITIALIZED, PROVIDED_NODE_IP
 from kybern.api.helpers.pods import docker_extras, like_docker
 from kybern.api.types import Node
-from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.api.types.ingresses import AUTOSTART, PORT_LABELS, SERVING, is_autostarted
 from kybern.api.types.network import PORT_ERRORS
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
 from kybern.clock import Clock, until_tick
-from kybern.config.models import NodeConfig
+from kybern.config.models import Cluster, NodeConfig
 from kybern.config.rules import thresholds
 from kybern.findings import Finding
 from kybern.formatting import sentence
@@ -94,6 +94,8 @@ class NodeRegistration:
         self.refresh_interval: Callable[[], float] = lambda: timing(config.cluster, len(nodes)).refresh_interval
         # Called when the Node may lack what this machine wrote: it is new, restored, or was another machine's.
         self.on_registered: Callable[[Node], None] = lambda node: None
+        # Set by the agent: the settings in force.
+        self.settings: Callable[[], Cluster] = lambda: config.cluster
         # The Node's uid; empty unless this machine is the node.
         self.uid = ""
         self._outdated = False
@@ -211,13 +213,14 @@ class NodeRegistration:
 
     def _new_node(self) -> dict[str, Any]:
         # The taint keeps pods off until the cloud provider has initialized the node.
-        cloud = bool(self._config.cluster.cloud_provider)
-        taints = [{"key": CLOUD_UNINITIALIZED, "value": "true", "effect": "NoSchedule"}] if cloud else []
+        cluster = self.settings()
+        taint = {"key": CLOUD_UNINITIALIZED, "value": "true", "effect": "NoSchedule"}
+        annotations = {PROVIDED_NODE_IP: self._config.address} if cluster.has_external_cloud else {}
         return {
             "apiVersion": "v1",
             "kind": "Node",
-            "metadata": {"name": self._config.name, "labels": self.labels()},
-            "spec": {"taints": taints} if taints else {},
+            "metadata": {"name": self._config.name, "labels": self.labels(), "annotations": annotations},
+            "spec": {"taints": [taint]} if cluster.cloud_provider else {},
             "status": self._status(),
         }
 
@@ -226,8 +229,13 @@ class NodeRegistration:
         now = self._clock.monotonic()
         changed = without_heartbeats(status) != self._written or self._differs_from_api(status)
         if changed or now - self._written_at >= self.refresh_interval():
-            await self._patch({"status": status}, "status")
+            await self._patch({"status": self._without_known_addresses(status)}, "status")
             self._written, self._written_at = without_heartbeats(status), now
+
+    def _without_known_addresses(self, status: dict[str, Any]) -> dict[str, Any]:
+        """A patch replaces the whole list, and would erase an address that a cloud has added a moment ago."""
+        stored = [{"type": a.type, "address": a.address} for a in (self._claimant.node or Node()).status.addresses]
+        return {field: value for field, value in status.items() if field != "addresses" or value != stored}
 
     async def _patch(self, patch: dict[str, Any], subresource: str = "") -> None:
         name = self._config.name
@@ -257,11 +265,7 @@ class NodeRegistration:
                 {"type": "InternalIP", "address": config.address},
                 {"type": "Hostname", "address": config.name},
                 # Added by the cloud provider.
-                *(
-                    {"type": a.type, "address": a.address}
-                    for a in addresses
-                    if a.type not in ("InternalIP", "Hostname")
-                ),
+                *({"type": a.type, "address": a.address} for a in addresses if a.type not in AGENT_ADDRESS_TYPES),
             ],
             **({"images": self.images} if self.images is not None else {}),
             "daemonEndpoints": {"kubeletEndpoint": {"Port": int(config.agent_address.rpartition(":")[2] or 0)}},

@@ -9,6 +9,7 @@ ANNOTATION = "kybern.io/drill"
 TAKE_OVER = "kybern backup take-over"
 # For `withheld`, in the status of a pod that waits for such a volume.
 NO_SHARED_VOLUMES = "mounts no volume outside the cluster"
+NO_CLOUD_CONTROLLER = "runs no cloud-controller-manager"
 
 
 def withheld(what: str) -> str:

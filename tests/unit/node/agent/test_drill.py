@@ -9,7 +9,7 @@ from kybern.config import settings
 from kybern.explain.kinds.containers import configuration
 from kybern.findings import Ref
 from node.volumes.manager import VolumeManager
-from tests.unit.node.agent.bench import pod, scenario
+from tests.unit.node.agent.bench import container, pod, scenario
 
 SHARE = {"nfs": {"server": "127.0.0.1", "path": "/share"}}
 
@@ -90,5 +90,20 @@ def test_a_host_path_waits_if_it_leads_to_a_network_file_system(tmp_path, mounte
         store_settings(node, "")
         await asyncio.sleep(90)
         assert mounted == set(paths)
+
+    scenario(tmp_path, steps)
+
+
+def test_a_clouds_controller_waits_during_a_drill_and_a_network_plugin_does_not(tmp_path, mounted):
+    async def steps(node):
+        store_settings(node, "drill: true")
+        node.start()
+        tolerations = [{"key": "node.cloudprovider.kubernetes.io/uninitialized", "operator": "Exists"}]
+        for name in ("hcloud-cloud-controller-manager", "cilium-operator"):
+            node.pod(name, containers=[container(name)], tolerations=tolerations)
+        await asyncio.sleep(30)
+        assert mounted == {"cilium-operator"}
+        statuses = node.status("hcloud-cloud-controller-manager")["containerStatuses"]
+        assert configuration(str(statuses), Ref("Pod", "controller")).reason == "Drill"
 
     scenario(tmp_path, steps)

@@ -1,0 +1,41 @@
+"""What a cloud's controller and the cluster tell each other through a Node. Pure.
+
+The names are those of k8s.io/cloud-provider, on which the controllers of all clouds are built.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kybern.api.types import Node, Taint
+from kybern.key import Key
+
+# The taint of a node that the cloud's controller has not initialized yet. The controller touches no other node.
+CLOUD_UNINITIALIZED: Final = "node.cloudprovider.kubernetes.io/uninitialized"
+# The taint of a node whose machine the cloud reports as switched off.
+CLOUD_SHUTDOWN: Final = "node.cloudprovider.kubernetes.io/shutdown"
+# The annotation with the agent's address. The controller initializes a node only if its machine has that address.
+PROVIDED_NODE_IP: Final = "alpha.kubernetes.io/provided-node-ip"
+# The types of a Node's addresses that its agent reports. A cloud adds the others.
+AGENT_ADDRESS_TYPES: Final = ("InternalIP", "Hostname")
+# The ConfigMap with the address of each node that is a master too, by name. It outlasts a Node that a cloud deletes.
+MASTER_NODES: Final = Key("kube-system", "kybern-master-nodes")
+
+
+def uninitialized_taint(node: Node) -> Taint | None:
+    """The taint with which a node waits for the cloud's controller; None if it does not wait."""
+    return next((taint for taint in node.spec.taints if taint.key == CLOUD_UNINITIALIZED), None)
+
+
+def has_outdated_provider_id(node: Node) -> bool:
+    """Whether the node has another address than when the cloud identified it, and so may be another machine.
+
+    A provider ID cannot be changed. After a new machine has taken over a Node, the cloud still speaks of the old one.
+    """
+    identified_at = node.metadata.annotations.get(PROVIDED_NODE_IP)
+    return bool(node.spec.provider_id and identified_at) and identified_at != node.internal_ip
+
+
+def is_reported_off(node: Node) -> bool:
+    """Whether the cloud says that the node's machine is switched off."""
+    return any(taint.key == CLOUD_SHUTDOWN for taint in node.spec.taints) and not has_outdated_provider_id(node)

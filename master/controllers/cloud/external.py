@@ -1,0 +1,72 @@
+"""Hands nodes to a cloud's own controller when `cloud_provider` becomes `external`, and takes them back afterwards.
+
+Writes a taint and an annotation of Nodes. An agent registers a new Node with both, so this is for those that existed.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+
+from kybern.api import resources
+from kybern.api.helpers.cloud import CLOUD_SHUTDOWN, CLOUD_UNINITIALIZED, PROVIDED_NODE_IP, uninitialized_taint
+from kybern.api.helpers.node_claims import CLAIM
+from kybern.api.types import Node, Taint
+from kybern.client import kinds
+from kybern.client.controller import Controller, ControllerContext
+from kybern.key import Key
+from master.controllers.nodes import taints
+
+# The value of the annotation, or None to remove it, and all taints of the node.
+Marks = tuple[str | None, tuple[Taint, ...]]
+
+
+def handed_over(node: Node, now: datetime) -> Marks | None:
+    """The marks with which a node waits for the cloud's controller; None if nothing is to be changed.
+
+    The controller looks only at the taint's key. So a node that is in use gets the effect PreferNoSchedule, and goes on
+    taking pods for as long as the controller is missing or cannot find its machine. The annotation records that the
+    node has had its taint, so a taint that the controller or an administrator has removed does not come back.
+    """
+    provided = node.metadata.annotations.get(PROVIDED_NODE_IP)
+    if not node.internal_ip or provided == node.internal_ip or (provided and node.spec.provider_id):
+        return None
+    if provided or uninitialized_taint(node):
+        return node.internal_ip, node.spec.taints
+    return node.internal_ip, (*node.spec.taints, Taint(CLOUD_UNINITIALIZED, "true", "PreferNoSchedule", now))
+
+
+def taken_back(node: Node) -> Marks | None:
+    """The marks of a node in a cluster without a cloud, where nobody else would remove them; None if it has none."""
+    # A kubelet makes no claim, and has these marks because of its own flags.
+    if not {PROVIDED_NODE_IP, CLAIM} <= node.metadata.annotations.keys():
+        return None
+    return None, tuple(t for t in node.spec.taints if t.key not in (CLOUD_UNINITIALIZED, CLOUD_SHUTDOWN))
+
+
+class ExternalCloudController(Controller):
+    """Reconciles one Node per key."""
+
+    name = "external-cloud-controller"
+
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context)
+        self._nodes = self.watch(
+            kinds.NODES, facts=lambda n: (n.uid, n.internal_ip, n.metadata.annotations.get(PROVIDED_NODE_IP))
+        )
+
+    async def reconcile(self, key: Key) -> float | None:
+        """Give a node the marks that the setting calls for."""
+        node, cluster = self._nodes.get(key), self.context.cluster
+        if node is None or cluster.cloud_socket:
+            return None
+        marks = handed_over(node, self.clock.now()) if cluster.has_external_cloud else taken_back(node)
+        if marks is not None:
+            address, desired = marks
+            exactly = {"uid": node.uid, "resourceVersion": node.metadata.resource_version}
+            patch: dict[str, Any] = {
+                "metadata": {**exactly, "annotations": {PROVIDED_NODE_IP: address}},
+                "spec": {"taints": [taints.document(taint) for taint in desired] or None},
+            }
+            await self.client.patch(resources.NODES, node.name, patch)
+        return None

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Generic, TypeVar
@@ -17,6 +17,7 @@ from kybern import reasons
 from kybern.api import offload, resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import backup_state, recovery
+from kybern.api.helpers.cloud import MASTER_NODES
 from kybern.api.helpers.credentials import USERS_NAMESPACE
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.types import ConfigMap, Object, decode
@@ -36,7 +37,7 @@ from kybern.sites import Sample, Site
 from kybern.struct import replace
 from master import control_plane_status
 from master.apiserver.server import ApiServer
-from master.health import deploys, nodes, restores, volumes
+from master.health import deploys, masters, nodes, restores, volumes
 from master.health.agents import Agents, Answers
 from master.health.digest import Digest
 from master.health.drains import DrainCheck
@@ -108,6 +109,7 @@ class HealthMonitor:
         self._claims = Digest(lambda entry: decode(entry.raw, AnyObject))
         self._volumes = Digest(lambda entry: decode(entry.raw, AnyObject))
         self._replicated = Digest(volumes.replicated)
+        self._local = Digest(volumes.local)
         self._journals = Digest(deploys.unfinished)
         self._backups = _CachedValue(self._backup_findings, clock)
         self._reading = asyncio.Lock()
@@ -241,7 +243,13 @@ class HealthMonitor:
         facts = await self._node_facts()
         of_volumes = volumes.findings(self._replicated.kept.values(), {node.name for node in facts if node.ready})
         of_nodes = (*nodes.findings(facts, now), *nodes.unconfined(facts, self.settings))
-        return [*control_plane.findings(plane, now), *of_nodes, *of_volumes]
+        entry = self._server.lookup.cached(resources.CONFIG_MAPS, MASTER_NODES.namespace, MASTER_NODES.name)
+        master_nodes = decode(entry.raw, ConfigMap).data if entry is not None else {}
+        of_plane = (
+            masters.with_cloud_report(finding, plane.hosts, master_nodes, facts)
+            for finding in control_plane.findings(plane, now)
+        )
+        return [*of_plane, *of_nodes, *of_volumes]
 
     async def _node_facts(self) -> list[NodeFacts]:
         """Refresh the summaries of nodes and replicated volumes from the watch cache, and return those of the nodes."""
@@ -269,7 +277,18 @@ class HealthMonitor:
         )
         outcome.findings += [*differing, *await self._backups.get(), *self._expiring_users(), *await self._cut_off()]
         outcome.findings += await self._drains.findings([node.name for node in facts if node.cordoned and node.ready])
+        outcome.findings += await self._lost_volumes({node.name for node in facts})
         self._outcome = outcome
+
+    async def _lost_volumes(self, node_names: Container[str]) -> list[Finding]:
+        """Return a finding for each claim without a backup whose node was deleted, even if no pod needs it now."""
+        await self._local.refresh(self._server.cacher.of(PERSISTENT_VOLUMES).entries)
+        found = []
+        for node, about in (place for place in self._local.kept.values() if place[0] not in node_names):
+            entry = self._server.lookup.cached(PERSISTENT_VOLUME_CLAIMS, about.namespace, about.name)
+            if entry is not None and (finding := backups.lost_without_backup(decode(entry.raw, AnyObject), node)):
+                found.append(finding)
+        return found
 
     async def _cut_off(self) -> list[Finding]:
         """Return a warning for each Compose project that a command has left half changed."""

@@ -1,4 +1,4 @@
-"""Computes the findings about replicated volumes from the replication records that nodes write. Pure."""
+"""Computes the findings about replicated volumes from the records that nodes write, and locates local ones. Pure."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Container, Iterable
 from kybern.api.helpers import replication
 from kybern.api.helpers.replication import Replication
 from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import decode
 from kybern.explain.kinds import replication as explainer
 from kybern.findings import Finding, Ref
@@ -27,6 +28,17 @@ def replicated(entry: Entry) -> tuple[Replication, Ref] | None:
     if volume.status.get("phase") in ("Released", "Failed") or not owner:
         return record, Ref("PersistentVolume", volume.name)
     return record, Ref("PersistentVolumeClaim", owner.get("name", ""), owner.get("namespace", ""))
+
+
+def local(entry: Entry) -> tuple[str, Ref] | None:
+    """Return the node that has the only copy of a bound volume, and the volume's claim; None for other volumes."""
+    document = entry.document()
+    node, spec = PERSISTENT_VOLUMES.definition.fields["spec.nodeName"](document), document.get("spec") or {}
+    is_replicated = replication.in_force(document["metadata"].get("annotations") or {}, spec) is not None
+    if not node or is_replicated or (document.get("status") or {}).get("phase") != "Bound":
+        return None
+    owner = spec.get("claimRef") or {}
+    return node, Ref("PersistentVolumeClaim", owner.get("name", ""), owner.get("namespace", ""))
 
 
 def findings(volumes: Iterable[tuple[Replication, Ref]], ready: Container[str]) -> list[Finding]:

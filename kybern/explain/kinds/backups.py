@@ -67,9 +67,12 @@ def _ages(claims: Sequence[tuple[AnyObject, str]]) -> str:
 
 
 def lost_with_node(world: ClusterState, claims: Iterable[AnyObject], pod_node: str = "") -> Finding | None:
-    """How to restore those of the claims whose node is lost. `pod_node` serves users who may not read volumes."""
+    """How to restore those of the claims whose node is lost, or that one has no backup and its node was deleted.
+
+    `pod_node` serves users who may not read volumes.
+    """
     by_node: dict[str, list[tuple[AnyObject, str]]] = {}
-    at_risk = (claim for claim in claims if not _is_replicated(world, claim) and not _awaits_restore(claim))
+    at_risk = [claim for claim in claims if not _is_replicated(world, claim) and not _awaits_restore(claim)]
     for claim, age in _backed_up(world, at_risk):
         by_node.setdefault(_node_of(world, claim) or pod_node, []).append((claim, age))
     for name, lost in by_node.items():
@@ -88,7 +91,30 @@ def lost_with_node(world: ClusterState, claims: Iterable[AnyObject], pod_node: s
             step = f"Look at those files first; `kybern volume import` takes them. {step}"
         line = _command(lost[0][0].namespace, "restore", *names, *fence)
         return Finding(reasons.VOLUME_NODE_LOST, cause, Next(f"{step}. What was written since is lost", line))
+    for claim in at_risk:
+        name = _node_of(world, claim)
+        is_deleted = name and world.get(NODES, Node, name) is None and world.missing(NODES, name)
+        if is_deleted and (finding := lost_without_backup(claim, name)):
+            return finding
     return None
+
+
+def lost_without_backup(claim: AnyObject, node: str) -> Finding | None:
+    """The finding about a claim whose node was deleted; None if it has a backup, or is about to get other data."""
+    last = volume_backups.last_backup(claim.metadata.annotations)
+    is_replaced = claim.deleting or VOLUME_HOLD in claim.metadata.annotations or in_progress(claim)
+    if claim.found.get("phase") != "Bound" or is_replaced or (last is not None and last.succeeded is not None):
+        return None
+    cause = (
+        f"The data of {claim.name} is on node {node}, which was deleted, and has no backup. "
+        "Its pods wait, and get no empty volume in its place."
+    )
+    text = (
+        f"If the disk still exists, join its machine as {node} again. "
+        "Only to accept the loss and start empty, delete the claim and then its pods"
+    )
+    step = Next(text, kubectl(claim.namespace, "delete", "pvc", argument(claim.name)))
+    return Finding(reasons.VOLUME_NODE_DELETED, cause, step, ref(claim, "PersistentVolumeClaim"))
 
 
 def lost_on_disk(world: ClusterState, claim: AnyObject, missing: Finding) -> Finding | None:

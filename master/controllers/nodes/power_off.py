@@ -1,4 +1,4 @@
-"""Fences lost nodes: runs the administrator's power-off hook, then marks the node out of service.
+"""Fences lost nodes: marks one out of service once its cloud reports it as off, or the power-off hook has succeeded.
 
 Writes Nodes (an annotation and the out-of-service taint). The pod collector removes the pods of such a node, which
 frees their names and volumes. Only nodes with the taint `unreachable:NoExecute` are switched off, so the node
@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from kybern.api import resources
+from kybern.api.helpers import cloud
 from kybern.api.helpers.backups import drills
 from kybern.api.types import Node, Pod, Taint, decode
 from kybern.api.types.workloads import Job, StatefulSet
@@ -115,14 +116,25 @@ class PowerOffController(Controller):
     async def reconcile(self, key: Key) -> float | None:
         """Switch a node off when its time is up; take it back into service when it is ready again."""
         node = self._nodes.get(key)
-        if node is not None and node.ready and any(map(_is_ours, node.spec.taints)):
-            await self._set_taints(node, [t for t in node.spec.taints if not _is_ours(t)])
-        if self._hook is None or node is None or not awaits_fencing(node):
+        has_cloud = bool(self.context.cluster.cloud_provider)
+        if node is not None and node.ready:
+            # If the cloud's controller is down just now, its taint would stay, and fence the node when that is next cut
+            # off from the masters, although its pods run.
+            stale = cloud.CLOUD_SHUTDOWN if has_cloud else None
+            kept = [t for t in node.spec.taints if not _is_ours(t) and t.key != stale]
+            if len(kept) < len(node.spec.taints):
+                await self._set_taints(node, kept)
+        is_off = has_cloud and node is not None and cloud.is_reported_off(node)
+        if node is None or not awaits_fencing(node) or (self._hook is None and not is_off):
             self._due.pop(key, None)
             return None
         if not any(blocks_replacement(pod, self._policy) for pod in indices.on_node(self._pods, node.name)):
             self._due.pop(key, None)
             return _RECHECK_INTERVAL
+        if is_off or self._hook is None:
+            await self._put_out_of_service(node)
+            self.events.record(node, "PoweredOff", f"The cloud reports that {node.name} is off", type=WARNING)
+            return None
         now = self.clock.monotonic()
         left = self._due.setdefault(key, now + self._hook.after) - now
         if left > 0:
@@ -146,8 +158,11 @@ class PowerOffController(Controller):
         latest = decode(await self.client.get(resources.NODES, node.name), Node)
         # A node that has reported in since is not known to be off; if it falls silent again, the hook runs again.
         if latest.uid == node.uid and latest.status.conditions == node.status.conditions:
-            off = Taint(taints.OUT_OF_SERVICE, POWERED_OFF, taints.NO_EXECUTE, self.clock.now())
-            await self._set_taints(latest, [*latest.spec.taints, off])
+            await self._put_out_of_service(latest)
+
+    async def _put_out_of_service(self, node: Node) -> None:
+        off = Taint(taints.OUT_OF_SERVICE, POWERED_OFF, taints.NO_EXECUTE, self.clock.now())
+        await self._set_taints(node, [*node.spec.taints, off])
 
     async def _set_taints(self, node: Node, desired: Sequence[Taint]) -> None:
         patch = {"metadata": _unchanged(node), "spec": {"taints": [taints.document(t) for t in desired] or None}}

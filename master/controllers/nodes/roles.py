@@ -2,6 +2,9 @@
 
 A node is known by its internal address: it can give itself neither a master's address nor the label. The label is
 never removed, because an administrator may have given it to other nodes, for charts that select by it.
+
+In a cloud, it also notes these nodes in a ConfigMap. The cloud deletes the Node of a machine that is gone, and the
+health checks could not otherwise tell that master from one that never had a node.
 """
 
 from __future__ import annotations
@@ -9,9 +12,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from kybern.api import resources, wellknown
+from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import machines
+from kybern.api.helpers.cloud import MASTER_NODES
 from kybern.api.syntax import ip
-from kybern.api.types import EndpointSlice
+from kybern.api.types import EndpointSlice, Node
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.key import Key
@@ -38,14 +43,27 @@ class NodeRoleController(Controller):
     async def reconcile(self, key: Key) -> float | None:
         """Label a node that has a master's address."""
         node = self._nodes.get(key)
-        if node is None or wellknown.LABEL_CONTROL_PLANE in node.metadata.labels:
+        if node is None:
             return None
         address = ip.parse_address(node.internal_ip)
         # Any node may name a loopback address.
-        if address is not None and not address.is_loopback and address in self._masters():
+        if address is None or address.is_loopback or address not in self._masters():
+            return None
+        if wellknown.LABEL_CONTROL_PLANE not in node.metadata.labels:
             patch = {"metadata": {"uid": node.uid, "labels": {wellknown.LABEL_CONTROL_PLANE: ""}}}
             await self.client.patch(resources.NODES, node.name, patch)
+        if self.context.cluster.cloud_provider:
+            await self._note(node)
         return None
+
+    async def _note(self, node: Node) -> None:
+        maps, entry = resources.CONFIG_MAPS, {"data": {node.name: node.internal_ip}}
+        try:
+            await self.client.patch(maps, MASTER_NODES.name, entry, MASTER_NODES.namespace)
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+            await self.client.create(maps, {"metadata": {"name": MASTER_NODES.name}, **entry}, MASTER_NODES.namespace)
 
     def _masters(self) -> frozenset[ip.Address]:
         return machines.master_addresses(self._slices.indexed(_OF_API, ""))

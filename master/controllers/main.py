@@ -47,6 +47,7 @@ from master.controllers.network.endpoints.v1_endpoints import EndpointsControlle
 from master.controllers.network.gateways.controller import GatewayController
 from master.controllers.network.ingresses import IngressController
 from master.controllers.network.load_balancers import LoadBalancerController
+from master.controllers.network.proxy_service import ProxyServiceController
 from master.controllers.nodes.draining import DrainController
 from master.controllers.nodes.legacy_tolerations import LegacyTolerationController
 from master.controllers.nodes.lifecycle import NodeLifecycleController
@@ -129,6 +130,7 @@ TABLE: Mapping[str, ControllerFactory] = {
         CloudNodeController,
         ExternalCloudController,
         IngressController,
+        ProxyServiceController,
         GatewayController,
         AcmeController,
         NodeRoleController,

@@ -15,7 +15,15 @@ from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.networking import INGRESS_CLASSES
 from kybern.api.resources import ENDPOINT_SLICES, NODES, PODS, SERVICES, Resource
 from kybern.api.types import EndpointSlice, Node, Pod, Service, ServicePort
-from kybern.api.types.ingresses import CLASS_ANNOTATION, WARNING_REASONS, Ingress, IngressBackend, IngressClass, is_ours
+from kybern.api.types.ingresses import (
+    CLASS_ANNOTATION,
+    PROXY_SERVICE,
+    WARNING_REASONS,
+    Ingress,
+    IngressBackend,
+    IngressClass,
+    is_ours,
+)
 from kybern.api.types.network import PORTS_ERROR
 from kybern.api.types.pods import ContainerPort
 from kybern.explain.cluster_state import AnyObject, ClusterState
@@ -204,6 +212,10 @@ def _without_selector(world: ClusterState, service: Service, about: Ref) -> Diag
     if service.metadata.annotations.get(wellknown.NODE_LOCAL) == "true":
         return fine(about, "is answered by each node itself")
     number = ready_endpoints(world, service)
+    if service.key == PROXY_SERVICE:
+        if service.spec.type == "LoadBalancer" and not service.status.load_balancer.ingress:
+            return _no_address(world, service, about)
+        return fine(about, f"leads to the Ingress proxy of {count(number, 'node')}")
     if number:
         return fine(
             about, f"has no selector; {count(number, 'endpoint')} {'was' if number == 1 else 'were'} given to it"

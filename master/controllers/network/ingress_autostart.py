@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from kybern.api.types import Node, Pod, Service
 from kybern.api.types.ingresses import CLASS_ANNOTATION, DEFAULT_PORTS, OWN_CONTROLLER, Ingress, IngressClass
+from master.controllers.network.proxy_service import leads_to_proxies
 
 _PORTS = frozenset(DEFAULT_PORTS.values())
 
@@ -36,7 +37,7 @@ def host_ports(pod: Pod) -> set[int]:
 def service_ports(service: Service) -> set[int]:
     """The proxy's ports that a Service has, or waits for, on addresses outside of the cluster."""
     spec = service.spec
-    if spec.type not in ("LoadBalancer", "NodePort") and not spec.external_ips:
+    if leads_to_proxies(service) or (spec.type not in ("LoadBalancer", "NodePort") and not spec.external_ips):
         return set()
     return {number for p in spec.ports if p.protocol == "TCP" for number in (p.port, p.node_port)} & _PORTS
 

@@ -1,4 +1,4 @@
-"""Has nodes start the built-in proxy, and publishes its addresses.
+"""Has nodes start the built-in proxy, and publishes its addresses, or those of its load balancer.
 
 Writes the IngressClass `kybern`, the labels with which nodes are told to run the proxy, `status.loadBalancer` of
 Ingresses, and an event while no proxy serves one.
@@ -22,6 +22,7 @@ from kybern.api.types.ingresses import (
     OWN_CLASS,
     OWN_CONTROLLER,
     PORT_LABELS,
+    PROXY_SERVICE,
     RATE_LIMITS,
     REPORT_INTERVAL,
     SERVING,
@@ -35,9 +36,9 @@ from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.client.events import WARNING
 from kybern.client.kinds import Kind
-from kybern.config.models import NODES_OWN
 from kybern.key import Key
 from master.controllers.network import ingress_autostart as autostart
+from master.controllers.network.proxy_service import front_of
 
 # The key for the class and the nodes' labels.
 _PROXIES = Key("", OWN_CLASS)
@@ -72,6 +73,7 @@ class IngressController(Controller):
         self._maps = self.watch(Kind(resources.CONFIG_MAPS, Object), lambda m: [_PROXIES] if m.key == TABLE else [])
         self._pods = self.watch(kinds.PODS, lambda pod: [_PROXIES] if autostart.host_ports(pod) else [])
         self._services = self.watch(kinds.SERVICES, lambda s: [_PROXIES] if autostart.service_ports(s) else [])
+        self.watch(kinds.SERVICES, lambda s: self._all_keys() if s.key == PROXY_SERVICE else [])
         self._nodes.index(_WITH_PROXY, lambda n: [_WITH_PROXY] if _has_proxy(n) else [])
         self._pods.index(_ON_PORTS, lambda pod: [_ON_PORTS] if autostart.host_ports(pod) else [])
         self._services.index(_ON_PORTS, lambda s: [_ON_PORTS] if autostart.service_ports(s) else [])
@@ -96,13 +98,16 @@ class IngressController(Controller):
         serving = [node for node in self._nodes.all() if SERVING in node.metadata.labels]
         addresses = sorted({text for node in serving if proxy_listens(node) for text in node.visitor_ips})
         ours = is_ours(ingress, {c.name: c for c in self._classes.all()})
-        present = [entry.ip for entry in ingress.status.load_balancer.ingress]
-        if ours and addresses != present:
-            foreign = set(present) - {text for node in self._nodes.all() for text in node.serving_ips}
+        present = [(entry.ip, entry.hostname) for entry in ingress.status.load_balancer.ingress]
+        front = [(entry.ip, entry.hostname) for entry in front_of(self._services.get(PROXY_SERVICE))]
+        desired = front if front and addresses else [(address, "") for address in addresses]
+        if ours and desired != present:
+            foreign = set(present) - {*front, *((text, "") for node in self._nodes.all() for text in node.serving_ips)}
             if foreign and (left := foreign_since + _FOREIGN_STATUS_PAUSE - self.clock.monotonic()) > 0:
                 self._foreign_since[key] = foreign_since
                 return left
-            status = {"status": {"loadBalancer": {"ingress": [{"ip": address} for address in addresses] or None}}}
+            entries = [({"ip": ip} if ip else {}) | ({"hostname": name} if name else {}) for ip, name in desired]
+            status = {"status": {"loadBalancer": {"ingress": entries or None}}}
             await self.client.patch(resources.INGRESSES, key.name, status, key.namespace, subresource="status")
         problems = {node.name: problem for node in serving if (problem := proxy_problem(node))}
         if addresses or not (why := autostart.summary(problems) or self._obstacle):
@@ -167,8 +172,7 @@ class IngressController(Controller):
         self._held_by_pods = {name: (why, gone) for name, (why, gone) in since.items() if now - gone < POD_GRACE}
         for pod in self._pods.indexed(_ON_PORTS, _ON_PORTS):
             self._held_by_pods[pod.spec.node_name] = (f"pod {pod.key} has port {min(autostart.host_ports(pod))}", None)
-        cluster = self._settings.current
-        own = NODES_OWN in cluster.load_balancer_addresses
+        own = self._settings.current.balances_on_nodes
         held = autostart.held_by_services(nodes, self._services.indexed(_ON_PORTS, _ON_PORTS), balancers_use_nodes=own)
         return held | {name: why for name, (why, _) in self._held_by_pods.items()}
 

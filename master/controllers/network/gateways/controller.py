@@ -25,7 +25,7 @@ from kybern.api.types.gateways import (
     Reported,
     RoutingTable,
 )
-from kybern.api.types.ingresses import AUTOSTART, OWN_CLASS, PORT_LABELS, proxy_listens, proxy_ports
+from kybern.api.types.ingresses import AUTOSTART, OWN_CLASS, PORT_LABELS, PROXY_SERVICE, proxy_listens, proxy_ports
 from kybern.client import kinds
 from kybern.client.controller import CACHE_WAIT, Controller, ControllerContext
 from kybern.client.interface import PatchType
@@ -33,6 +33,7 @@ from kybern.client.kinds import Kind
 from kybern.key import Key
 from kybern.tls_secrets import key_pair_pem
 from master.controllers.network.gateways.routing_table import Facts, key_of, resolve
+from master.controllers.network.proxy_service import front_of
 from master.controllers.util.served_resources import resources_of
 
 T = TypeVar("T", bound=Object)
@@ -67,7 +68,9 @@ class GatewayController(Controller):
             facts=lambda n: (n.metadata.labels, proxy_listens(n), n.visitor_ips, n.status.declared_features),
             delay=_BATCH,
         )
-        self._services = self.watch(kinds.SERVICES, self._if_installed, facts=lambda s: s.spec, delay=_BATCH)
+        self._services = self.watch(
+            kinds.SERVICES, self._if_installed, facts=lambda s: (s.spec, front_of(s)), delay=_BATCH
+        )
         self._namespaces = self.watch(kinds.NAMESPACES, self._if_installed, delay=_BATCH)
         self._secrets = self.watch(Kind(resources.SECRETS, Object), lambda s: [TABLE] if s.key in self._checked else [])
         self._maps = self.watch(Kind(resources.CONFIG_MAPS, Object), lambda m: [TABLE] if m.key == TABLE else [])
@@ -127,10 +130,11 @@ class GatewayController(Controller):
 
     def _proxies(self) -> dict[tuple[str, int], list[str]]:
         addresses: dict[tuple[str, int], list[str]] = defaultdict(list)
+        front = [entry.ip or entry.hostname for entry in front_of(self._services.get(PROXY_SERVICE))]
         # Agents that report no ports predate Gateway support.
         for node in (n for n in self._nodes.all() if PORT_LABELS["HTTP"] in n.metadata.labels):
             for door in proxy_ports(node).items():
-                addresses[door] += node.visitor_ips if proxy_listens(node) else ()
+                addresses[door] += (front or node.visitor_ips) if proxy_listens(node) else ()
         return dict(addresses)
 
     async def _certificates(self, gateways: Iterable[Gateway]) -> dict[Key, str]:

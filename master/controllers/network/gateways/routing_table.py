@@ -16,6 +16,7 @@ from kybern.api import selectors
 from kybern.api.helpers import conditions
 from kybern.api.helpers.ingress_annotations import ACCESS_LOG, RATE_LIMIT, guards_of
 from kybern.api.helpers.route_claims import CLAIMED_AT, ClaimTimes, created_at
+from kybern.api.syntax import ip
 from kybern.api.types import Condition, Service
 from kybern.api.types.base import Object
 from kybern.api.types.gateways import (
@@ -81,7 +82,7 @@ class Facts:
     service: Callable[[Key], Service | None]
     # What is wrong with each Secret that exists; empty for a good one.
     secrets: Mapping[Key, str]
-    # The addresses of the ready nodes, by the protocols and ports that proxies listen on.
+    # The addresses of the ready nodes or of their load balancer, by the protocols and ports that proxies listen on.
     proxies: Mapping[tuple[str, int], Collection[str]]
     # The Gateways that get certificates by ACME.
     automatic: Collection[Key] = ()
@@ -495,7 +496,9 @@ def _gateway_status(gateway: Gateway, listeners: Sequence[_ListenerState], facts
     idle = Problem("AddressNotAssigned", "no node with a proxy is ready") if valid else Problem("Invalid", why)
     return {
         # The definition allows no more.
-        "addresses": [{"type": "IPAddress", "value": address} for address in addresses[:16]],
+        "addresses": [
+            {"type": "IPAddress" if ip.parse_address(text) else "Hostname", "value": text} for text in addresses[:16]
+        ],
         "conditions": _conditions(
             gateway, gateway.status, facts, Accepted=refused, Programmed=None if addresses else idle
         ),

@@ -101,7 +101,9 @@ class Driver(csi_pb2_grpc.NodeServicer, registration_pb2_grpc.RegistrationServic
 
     def _take(self, target: Path) -> None:
         if self._mounts and target.is_dir():
-            subprocess.run(["umount", str(target)], check=True)
+            # After a power cut, the directory is there without its mount.
+            if subprocess.run(["mountpoint", "--quiet", str(target)], check=False).returncode == 0:
+                subprocess.run(["umount", str(target)], check=True)
             target.rmdir()
         else:
             target.unlink(missing_ok=True)

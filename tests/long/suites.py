@@ -42,6 +42,7 @@ PROGRAMS = {
     "java": "Debian's default-jdk-headless",
     "micromamba": "conda-forge's micromamba",
     "minio": "conda-forge's minio-server",
+    "moto_server": "PyPI's moto[server], in a virtual environment",
     "node": "conda-forge's nodejs",
     "oauth2-proxy": "conda-forge's oauth2-proxy",
 }
@@ -278,6 +279,13 @@ SUITES = (
         "real daemons at a provider and behind two NATs",
         full="pytest -s tests/lab/network/whole_cluster.py",
         purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "cloud",
+        "Kubernetes' cloud controllers for AWS, which are built first, against moto: nodes, a load balancer, fencing",
+        full="pytest -s -x tests/lab/cloud/story.py",
+        purposes=_LAB_WITH_TOOLS,
+        programs=("moto_server",),
     ),
     Suite(
         "compare-control-plane",

@@ -39,6 +39,7 @@ nav:
       - Create a cluster: cluster.md
       - Add or remove a node: cluster-changes.md
       - Work as a team: team.md
+      - Survive a lost server in a cloud: cloud.md
       - Cloud and NAT: providers.md
       - Reboot: reboots.md
       - Upgrade: upgrade.md
@@ -110,6 +111,7 @@ nav:
           - reference/platforms.md
           - reference/cluster.md
           - reference/on-a-server.md
+          - reference/clouds.md
           - reference/reboots.md
           - reference/settings.md
           - reference/store.md

@@ -12,6 +12,11 @@ before-0.6:
     do: after the upgrade, restart those whose processes signal each other, such as PostgreSQL and nginx
     else: they [cannot send signals](install.md#less-cpu-time-with-crun) until their container next restarts
     check: [stacked-crun]
+  - id: stopped-machine-is-fenced
+    if: a `cloud_provider` whose program reports a machine as stopped while that may still run
+    do: correct the program
+    else: such a node is [fenced](clouds.md#lost-machines) when it is lost, and its StatefulSets' pods run twice
+    ask: [cloud-provider]
   - id: compose-run-applies-no-other-service
     if: a script that relies on `compose run` or `compose up SERVICE` to update the variables or sites of other running
       services

@@ -118,6 +118,7 @@ def met_by_settings(settings: Mapping[str, Any]) -> Met:
             "backups": destination,
             "backups-to-directory": destination.startswith("/"),
             "backup-pause": settings.get("volume_backup_pause") == "auto",
+            "cloud-provider": settings.get("cloud_provider"),
             "max-token-ttl": settings.get("max_token_ttl"),
             "strict-placement": settings.get("tenant_placement") == "strict",
             "public-addresses": settings.get("public_addresses", "undecided") != "undecided",

@@ -17,6 +17,11 @@ before-0.6:
     do: use `kubectl get --raw /readyz` with that context
     else: another master [answers in its place](clients.md#when-a-master-is-down)
     ask: [several-nodes]
+  - id: stopped-machine-is-fenced
+    if: a `cloud_provider` whose program reports a machine as stopped while that may still run
+    do: correct the program
+    else: such a node is [fenced](clouds.md#lost-machines) when it is lost, and its StatefulSets' pods run twice
+    ask: [cloud-provider]
   - id: compose-run-applies-no-other-service
     if: a script that relies on `compose run` or `compose up SERVICE` to update the variables or sites of other running
       services

@@ -36,6 +36,7 @@ from master.controllers.autoscaling.controller import HorizontalPodAutoscalerCon
 from master.controllers.autoscaling.metrics_client import ApiGetter, no_metrics_api
 from master.controllers.backups.controller import VolumeBackupController
 from master.controllers.backups.recovery import RecoveryController
+from master.controllers.cloud.external import ExternalCloudController
 from master.controllers.cloud.nodes import CloudNodeController
 from master.controllers.cloud.public_addresses import PublicAddressController
 from master.controllers.garbage_collector.collector import GarbageCollector
@@ -46,6 +47,7 @@ from master.controllers.network.endpoints.v1_endpoints import EndpointsControlle
 from master.controllers.network.gateways.controller import GatewayController
 from master.controllers.network.ingresses import IngressController
 from master.controllers.network.load_balancers import LoadBalancerController
+from master.controllers.network.proxy_service import ProxyServiceController
 from master.controllers.nodes.draining import DrainController
 from master.controllers.nodes.legacy_tolerations import LegacyTolerationController
 from master.controllers.nodes.lifecycle import NodeLifecycleController
@@ -126,7 +128,9 @@ TABLE: Mapping[str, ControllerFactory] = {
         EndpointSliceMirroringController,
         LoadBalancerController,
         CloudNodeController,
+        ExternalCloudController,
         IngressController,
+        ProxyServiceController,
         GatewayController,
         AcmeController,
         NodeRoleController,

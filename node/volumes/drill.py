@@ -12,8 +12,8 @@ from pathlib import Path
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import drills
-from kybern.api.helpers.cloud import CLOUD_UNINITIALIZED
 from kybern.api.types import Pod
+from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.api.types.pods import Volume
 from kybern.config import settings
 from kybern.linux import file_systems_in

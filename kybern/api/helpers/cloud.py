@@ -8,10 +8,9 @@ from __future__ import annotations
 from typing import Final
 
 from kybern.api.types import Node, Taint
+from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.key import Key
 
-# The taint of a node that the cloud's controller has not initialized yet. The controller touches no other node.
-CLOUD_UNINITIALIZED: Final = "node.cloudprovider.kubernetes.io/uninitialized"
 # The taint of a node whose machine the cloud reports as switched off.
 CLOUD_SHUTDOWN: Final = "node.cloudprovider.kubernetes.io/shutdown"
 # The annotation with the agent's address. The controller initializes a node only if its machine has that address.
@@ -20,6 +19,8 @@ PROVIDED_NODE_IP: Final = "alpha.kubernetes.io/provided-node-ip"
 AGENT_ADDRESS_TYPES: Final = ("InternalIP", "Hostname")
 # The ConfigMap with the address of each node that is a master too, by name. It outlasts a Node that a cloud deletes.
 MASTER_NODES: Final = Key("kube-system", "kybern-master-nodes")
+# The Service that an administrator may create to put a load balancer in front of the Ingress proxies.
+PROXY_SERVICE: Final = Key("kube-system", "kybern-ingress")
 
 
 def uninitialized_taint(node: Node) -> Taint | None:

@@ -19,6 +19,8 @@ class Taint(View):
     time_added: datetime | None = None
 
 
+# Keeps pods off a node until the cloud has initialized it. A cloud's controller touches no other node.
+CLOUD_UNINITIALIZED = "node.cloudprovider.kubernetes.io/uninitialized"
 # On a Node: the public addresses that the masters have granted it, with commas between them.
 PUBLIC_ADDRESSES = "kybern.io/public-addresses"
 

@@ -12,7 +12,6 @@ from kybern.api import wellknown
 from kybern.api.types.base import Object, View
 from kybern.api.types.cluster import Node
 from kybern.api.types.network import LoadBalancerStatus
-from kybern.key import Key
 
 
 class BackendPort(View):
@@ -111,8 +110,6 @@ AUTOSTART = "IngressProxyAutostart"
 DEFAULT_PORTS = {"HTTP": 80, "HTTPS": 443}
 # Labels with the ports of a node's proxy, by protocol.
 PORT_LABELS = {"HTTP": "kybern.io/ingress-http-port", "HTTPS": "kybern.io/ingress-https-port"}
-# The Service that an administrator may create to put a load balancer in front of the proxies.
-PROXY_SERVICE = Key("kube-system", "kybern-ingress")
 # Marks the default class for Ingresses that name none.
 DEFAULT_CLASS = wellknown.ANNOTATION_DEFAULT_INGRESS_CLASS
 CLASS_ANNOTATION = wellknown.ANNOTATION_INGRESS_CLASS

@@ -7,13 +7,14 @@ from collections.abc import Mapping, Sequence
 
 from kybern.api import quantity, wellknown
 from kybern.api.helpers import replication
-from kybern.api.helpers.cloud import CLOUD_SHUTDOWN, CLOUD_UNINITIALIZED
+from kybern.api.helpers.cloud import CLOUD_SHUTDOWN
 from kybern.api.helpers.pods.node_affinity import matches, matches_node_affinity
 from kybern.api.helpers.pods.pod_requests import amount_of, total_requests
 from kybern.api.helpers.pods.tolerations import tolerated
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.resources import NODES
 from kybern.api.types import Node, Pod, Taint
+from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.explain import messages
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds.admission import by_admission

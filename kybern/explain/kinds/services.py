@@ -8,6 +8,7 @@ from typing import Any
 
 from kybern import reasons
 from kybern.api import selectors, wellknown
+from kybern.api.helpers.cloud import PROXY_SERVICE
 from kybern.api.helpers.docker_network import INGRESS_READY_ONLY, STABLE_ADDRESSES
 from kybern.api.helpers.ingress_annotations import auth_service, in_maintenance
 from kybern.api.kinds.apps import DAEMON_SETS, DEPLOYMENTS, STATEFUL_SETS
@@ -15,15 +16,7 @@ from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.networking import INGRESS_CLASSES
 from kybern.api.resources import ENDPOINT_SLICES, NODES, PODS, SERVICES, Resource
 from kybern.api.types import EndpointSlice, Node, Pod, Service, ServicePort
-from kybern.api.types.ingresses import (
-    CLASS_ANNOTATION,
-    PROXY_SERVICE,
-    WARNING_REASONS,
-    Ingress,
-    IngressBackend,
-    IngressClass,
-    is_ours,
-)
+from kybern.api.types.ingresses import CLASS_ANNOTATION, WARNING_REASONS, Ingress, IngressBackend, IngressClass, is_ours
 from kybern.api.types.network import PORTS_ERROR
 from kybern.api.types.pods import ContainerPort
 from kybern.explain.cluster_state import AnyObject, ClusterState

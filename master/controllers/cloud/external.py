@@ -9,9 +9,10 @@ from datetime import datetime
 from typing import Any
 
 from kybern.api import resources
-from kybern.api.helpers.cloud import CLOUD_SHUTDOWN, CLOUD_UNINITIALIZED, PROVIDED_NODE_IP, uninitialized_taint
+from kybern.api.helpers.cloud import CLOUD_SHUTDOWN, PROVIDED_NODE_IP, uninitialized_taint
 from kybern.api.helpers.node_claims import CLAIM
 from kybern.api.types import Node, Taint
+from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.key import Key

@@ -10,8 +10,9 @@ import logging
 from typing import Any
 
 from kybern.api import resources, wellknown
-from kybern.api.helpers.cloud import AGENT_ADDRESS_TYPES, CLOUD_SHUTDOWN, CLOUD_UNINITIALIZED
+from kybern.api.helpers.cloud import AGENT_ADDRESS_TYPES, CLOUD_SHUTDOWN
 from kybern.api.types import Node
+from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.key import Key

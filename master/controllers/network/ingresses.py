@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.cloud import PROXY_SERVICE
 from kybern.api.types import Node
 from kybern.api.types.base import Object
 from kybern.api.types.gateways import TABLE
@@ -22,7 +23,6 @@ from kybern.api.types.ingresses import (
     OWN_CLASS,
     OWN_CONTROLLER,
     PORT_LABELS,
-    PROXY_SERVICE,
     RATE_LIMITS,
     REPORT_INTERVAL,
     SERVING,

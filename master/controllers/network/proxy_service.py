@@ -11,8 +11,9 @@ from collections.abc import Iterable, Iterator
 
 from kybern import reasons
 from kybern.api import wellknown
+from kybern.api.helpers.cloud import PROXY_SERVICE
 from kybern.api.types import Endpoint, EndpointConditions, EndpointPort, EndpointSlice, Node, Service, ServicePort
-from kybern.api.types.ingresses import DEFAULT_PORTS, PROXY_SERVICE, REPORT_INTERVAL, proxy_listens, proxy_ports
+from kybern.api.types.ingresses import DEFAULT_PORTS, REPORT_INTERVAL, proxy_listens, proxy_ports
 from kybern.api.types.network import LoadBalancerIngress
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext

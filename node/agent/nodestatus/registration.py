@@ -18,9 +18,10 @@ from kybern import reasons
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import node_findings, replication
-from kybern.api.helpers.cloud import AGENT_ADDRESS_TYPES, CLOUD_UNINITIALIZED, PROVIDED_NODE_IP
+from kybern.api.helpers.cloud import AGENT_ADDRESS_TYPES, PROVIDED_NODE_IP
 from kybern.api.helpers.pods import docker_extras, like_docker
 from kybern.api.types import Node
+from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.api.types.ingresses import AUTOSTART, PORT_LABELS, SERVING, is_autostarted
 from kybern.api.types.network import PORT_ERRORS
 from kybern.client.informer import Informer

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
-from kybern.api.helpers.cloud import CLOUD_UNINITIALIZED
+from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.client.controller import ControllerContext
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers

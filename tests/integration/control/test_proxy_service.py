@@ -12,7 +12,8 @@ import yaml
 
 from kybern import reasons
 from kybern.api import resources
-from kybern.api.types.ingresses import AUTOSTART, PORT_LABELS, PROXY_READY, PROXY_SERVICE, SERVING
+from kybern.api.helpers.cloud import PROXY_SERVICE
+from kybern.api.types.ingresses import AUTOSTART, PORT_LABELS, PROXY_READY, SERVING
 from kybern.config.new_cluster import new_cluster
 from tests.integration.control.findings import Checked
 from tests.integration.control.gateways import GATEWAYS, installed, make

@@ -22,7 +22,8 @@ from typing import Any
 
 import pytest
 
-from kybern.api.helpers.cloud import CLOUD_SHUTDOWN, CLOUD_UNINITIALIZED
+from kybern.api.helpers.cloud import CLOUD_SHUTDOWN
+from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from lab.cluster import faults, state
 from lab.host import network
 from lab.host.names import Names

@@ -139,7 +139,7 @@ def _why_not_on_localhost(port: ServicePort, others: _Others) -> str:
 
 
 def _is_the_proxys(port: ServicePort, others: _Others) -> bool:
-    if port.protocol != "TCP" or "nodes" not in others.settings.load_balancer_addresses or not others.nodes:
+    if port.protocol != "TCP" or not others.settings.balances_on_nodes or not others.nodes:
         return False
     # Address pools from `kybern init` are not among the stored settings, and show only in the Services that use them.
     assigned = {entry.ip for service in others.services for entry in service.status.load_balancer.ingress}

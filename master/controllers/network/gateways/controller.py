@@ -11,6 +11,7 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.cloud import PROXY_SERVICE
 from kybern.api.types import acme
 from kybern.api.types.base import Object
 from kybern.api.types.gateways import (
@@ -25,7 +26,7 @@ from kybern.api.types.gateways import (
     Reported,
     RoutingTable,
 )
-from kybern.api.types.ingresses import AUTOSTART, OWN_CLASS, PORT_LABELS, PROXY_SERVICE, proxy_listens, proxy_ports
+from kybern.api.types.ingresses import AUTOSTART, OWN_CLASS, PORT_LABELS, proxy_listens, proxy_ports
 from kybern.client import kinds
 from kybern.client.controller import CACHE_WAIT, Controller, ControllerContext
 from kybern.client.interface import PatchType

@@ -3,7 +3,8 @@
 import asyncio
 
 from kybern.api import resources
-from kybern.api.helpers.cloud import CLOUD_UNINITIALIZED, PROVIDED_NODE_IP
+from kybern.api.helpers.cloud import PROVIDED_NODE_IP
+from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.config.new_cluster import new_cluster
 from kybern.struct import replace
 from tests.unit.node.agent.bench import scenario

@@ -10,6 +10,7 @@ from msgspec import structs
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import POLICY, name_of
 from kybern.admin.compose.cluster.revisions import Revision, Stamp
+from kybern.admin.compose.cluster.rollout import pending
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.https.ingresses import with_maintenance_of
@@ -71,6 +72,7 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
         operations.add(*untouched.before_update(goal, updated, operations.history))
 
     is_recorded = state_machine.is_recorded(operations.history, is_run=bool(scope.idle))
+    is_failed = not repeats and state_machine.leaves_failure(operations.history, _left_unhealthy(goal, demands))
     if is_recorded:
         operations.note("for --rollback", Begun(revision, stamps, number, amends, bool(updated)))
         if not operations.history.current.packed:
@@ -84,10 +86,18 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     if waits := goal.options.wait or may_go_back:
         operations.add(last_wait(goal, demands, may_go_back=may_go_back))
     if is_recorded:
-        operations.note("for --rollback", Succeeded())
+        operations.note("for --rollback", *(() if is_failed else [Succeeded()]))
         operations.add(*remove_unused_copies(seen, {*revision.needs, *operations.history.needs}))
     applied = operations.history.current.number if is_recorded else 0
     return Plan(operations.all, demands.notes, applied, image_changes(state, revision), is_verified=waits)
+
+
+def _left_unhealthy(goal: Goal, demands: Demands) -> list[Document]:
+    """Return the workloads that are not healthy, and that the apply neither changes, removes nor waits for."""
+    waits = goal.options.wait or goal.options.atomic
+    awaited = {name_of(each) for each in goal.scope.covered(goal.converted)} if waits else set()
+    handled = {name for _, name in (*awaited, *goal.removals.outdated)} | demands.changed_workloads
+    return [each for each in goal.state.workloads if name_of(each)[1] not in handled and pending(each)]
 
 
 def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp]) -> bool:

@@ -349,6 +349,15 @@ def is_recorded(history: History, *, is_run: bool) -> bool:
     return not (is_run and (history.current.is_down or history.unfinished))
 
 
+def leaves_failure(history: History, unhealthy: Sequence[Document]) -> bool:
+    """Return whether an apply must not count as a success, because it leaves these workloads of a failed release.
+
+    Otherwise an edit of another service, or maintenance, would make that release the last good one.
+    """
+    last_good = history.previous.revision
+    return bool(history.unfinished and last_good and other_images(unhealthy, last_good))
+
+
 # --- a rollback
 
 

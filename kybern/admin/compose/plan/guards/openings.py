@@ -18,7 +18,7 @@ from kybern.admin.compose.cluster.objects import POLICY, ObjectName, containers_
 from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
-from kybern.admin.compose.convert.https.ingresses import backend_of, place_of, with_maintenance_of
+from kybern.admin.compose.convert.https.ingresses import backend_of, place_of, secrets_of, with_maintenance_of
 from kybern.admin.compose.draft import keeping
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.observe.added_by_hand import Protection, added_to
@@ -96,7 +96,7 @@ def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]
     # An apply removes old routes and ports before it creates new ones. One that ends in between has closed nothing.
     present = {**_routes_in(state.last_manifests if state.history.unfinished else {}), **_present(state)}
     binding = {**_routes_in(state.last_manifests), **present}
-    revision, notes = restrictions.kept_in(revision, state, binding)
+    revision, notes = restrictions.kept_in(_keep_sites_of_others(revision, state), state, binding)
     revision, closed = _keep_maintenance(revision, [each for each in present.values() if each["kind"] == "Ingress"])
     revision, with_secrets = lacked_secrets.add_to(revision, present)
     notes += (*closed, *with_secrets)
@@ -109,7 +109,7 @@ def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]
             text = f"it is back on its node's network, and so {gain}"
             notes.append(Note(gain.way.workload, "network_mode", text, Weight.DATA))
         # A route that lacks a guard which was added by hand keeps that guard, or takes it over.
-        elif (gain.way.door is Door.PORT and not gain.widened) or (gain.way.door is Door.SITE and not gain.outdone):
+        elif (gain.way.door is Door.PORT and not gain.widened) or (gain.way.door is Door.SITE and gain.is_first):
             revision = _keep_localhost(_close(revision, gain), gain.way.workload, state, present)
             notes.append(_note_closed(gain))
     for gain in (gain for gain in _gains_of(revision, present) if gain.way.through.kind == POLICY):
@@ -130,6 +130,21 @@ def _present(state: State) -> dict[ObjectName, Document]:
 
     remembered = {name: each for name, each in state.last_manifests.items() if not running or is_down(each)}
     return {**remembered, **state.owned}
+
+
+def _keep_sites_of_others(revision: Revision, state: State) -> Revision:
+    """A service that neither apply has, such as one of a profile, goes on running. So its sites stay as they are."""
+    applied = {*map(name_of, revision.documents), *state.last_manifests}
+    others = {name for kind, name in map(name_of, state.workloads) if (kind, name) not in applied}
+
+    def is_theirs(document: Document) -> bool:
+        return document["kind"] == "Ingress" and backend_of(document) in others
+
+    shared = {name_of(each): each for each in revision.shared if not is_theirs(each)}
+    for route in filter(is_theirs, state.owned.values()):
+        for name in state.owned.keys() & {name_of(route), *(("Secret", each) for each in secrets_of(route))}:
+            shared.setdefault(name, keeping.last_applied(state, state.owned[name]))
+    return structs.replace(revision, shared=list(shared.values())) if others else revision
 
 
 def _keep_localhost(revision: Revision, service: str, state: State, present: Mapping[ObjectName, Document]) -> Revision:

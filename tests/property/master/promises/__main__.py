@@ -2,36 +2,49 @@
 
 import argparse
 import gc
+import multiprocessing
+import os
 import sys
 import time
-from collections import Counter, defaultdict
 
 from tests.property.master.promises.histories import play
+from tests.property.master.promises.tally import Tally
+
+# A process takes so many seeds at a time.
+_CHUNK = 5
+_PROGRESS_INTERVAL = 500
+
+
+def _play(seed):
+    began = time.process_time()
+    team, _ = play(seed)
+    # Searching for cycles during a history would only find what is still in use.
+    gc.collect(0)
+    return seed, team.done, team.violations, time.process_time() - began
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("first", type=int)
     parser.add_argument("last", type=int)
+    parser.add_argument("--processes", type=int, default=1, help="how many play at once; 0 for one on each core")
     options = parser.parse_args()
-    seeds = range(options.first, options.last + 1)
+    seeds, tally, cost = range(options.first, options.last + 1), Tally(), 0.0
+    # The first history imports most of the product, and the processes inherit that.
+    _, story = play(seeds[0])
+    if len(seeds) == 1:
+        print(story)
+    gc.disable()
     gc.freeze()
-    gc.set_threshold(50_000)
-    done, broken, began = Counter[str](), defaultdict[str, list[int]](list), time.process_time()
-    for seed in seeds:
-        team, story = play(seed)
-        done.update(team.done)
-        for violation in dict.fromkeys(team.violations):
-            broken[violation].append(seed)
-        if len(seeds) == 1:
-            print(story)
-    print("succeeded:", ", ".join(f"{operation} {count}" for operation, count in sorted(done.items())))
-    for violation, found in sorted(broken.items()):
-        print(f"{len(found):5} {violation}; seeds", *found[:3])
-    failed = {seed for found in broken.values() for seed in found}
-    cost = (time.process_time() - began) / max(len(seeds), 1)
-    print(f"{len(seeds)} histories of {cost:.2f} CPU seconds each; {len(failed)} failed")
-    return int(bool(failed))
+    with multiprocessing.get_context("fork").Pool(options.processes or os.cpu_count(), maxtasksperchild=100) as pool:
+        for seed, done, violations, seconds in pool.imap(_play, seeds, _CHUNK):
+            tally.add(seed, done, violations)
+            cost += seconds
+            if tally.played % _PROGRESS_INTERVAL == 0:
+                print(f"{tally.played} played, failed seeds:", *tally.failed or ["none"], flush=True)
+    tally.print()
+    print(f"{len(seeds)} histories of {cost / len(seeds):.2f} CPU seconds each; {len(tally.failed)} failed")
+    return int(bool(tally.failed))
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from datetime import timedelta
+from types import SimpleNamespace
 from unittest import mock
 
 import msgspec
@@ -60,7 +61,7 @@ def commands_on(clock):
     """Let commands read the simulation's clock, since they compare the time of a deploy with those of its pods."""
     with contextlib.ExitStack() as stack:
         for module in ("execute.session", "observe.observation"):
-            stand_in = mock.Mock(now=lambda _zone: clock.now())
+            stand_in = SimpleNamespace(now=lambda _zone: clock.now())
             stack.enter_context(mock.patch(f"kybern.admin.compose.{module}.datetime", stand_in, create=True))
         yield
 
@@ -87,7 +88,7 @@ class ManagingConnection(Connection):
     async def _create_or_apply(self, resource, namespace, name, document, query):
         if resource.plural not in _MANAGED or not name:
             return await super()._create_or_apply(resource, namespace, name, document, query)
-        if self._store.read(resources.NAMESPACES, namespace) is None:
+        if not self._store.has(resources.NAMESPACES, namespace):
             raise not_found("namespaces", "", namespace)
         old = self._store.read(resource, name, namespace)
         new = apply(

@@ -161,7 +161,7 @@ class Rest(ObjectsClient):
         return await self._store.patch(resource, name, patch, namespace, options=options)
 
     async def _create_or_apply(self, resource, namespace, name, document, query):
-        if resource.namespaced and self._store.read(resources.NAMESPACES, namespace) is None:
+        if resource.namespaced and not self._store.has(resources.NAMESPACES, namespace):
             raise errors.not_found("namespaces", "", namespace)
         apply_defaults(resource, document)
         if manager := query.get("fieldManager"):

@@ -2,9 +2,11 @@
 
 import asyncio
 import contextlib
+import copy
 import datetime
 import functools
 import os
+import pickle
 import random
 import typing
 from pathlib import Path
@@ -28,6 +30,8 @@ _DRBD_POLL_INTERVAL = 2.0
 _COMMAND_POLL_INTERVAL = 0.5
 _FOR_EVER_NS = 10**18
 _type_info = functools.cache(msgspec.inspect.type_info)
+_fields_of = functools.cache(msgspec.structs.fields)
+_deepcopy = copy.deepcopy
 
 
 @contextlib.asynccontextmanager
@@ -78,6 +82,13 @@ def _is_instance(plugin, wanted):
     return _has_members(wanted, kind) if getattr(wanted, "_is_protocol", False) else isinstance(plugin, wanted)
 
 
+def _pickled_copy(value):
+    """Commands copy their manifests often. Pickle copies the same values and shared parts, in a quarter of the time."""
+    return (
+        pickle.loads(pickle.dumps(value, pickle.HIGHEST_PROTOCOL)) if type(value) in (list, dict) else _deepcopy(value)
+    )
+
+
 @contextlib.contextmanager
 def in_place(seed, on_removal, engine=None):
     """`on_removal` is told each tree that a daemon is about to delete."""
@@ -91,10 +102,12 @@ def in_place(seed, on_removal, engine=None):
         "secrets.token_hex": lambda size: rng.randbytes(size).hex(),
         "kybern.backoff.random": rng,
         "os.fsync": lambda _: None,
-        # The next five only save time. Nothing but timers and other tasks wakes a task here.
+        # The next seven only save time. Nothing but timers and other tasks wakes a task here.
         "selectors.SelectSelector.select": _select,
         "master.scheduler.profile.isinstance": _is_instance,
         "msgspec.inspect.type_info": _type_info,
+        "msgspec.structs.fields": lambda kind: _fields_of(kind if isinstance(kind, type) else type(kind)),
+        "copy.deepcopy": lambda value, memo=None: _pickled_copy(value) if memo is None else _deepcopy(value, memo),
         "kybern.admin.volumes.volume_requests.reuse_buffers": lambda: None,
         "master.rest.volume_imports.reuse_buffers": lambda: None,
         # With one password for all runs, its keys are derived only once.

@@ -15,6 +15,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_V
 from kybern.client.fake import FakeClient, _Selection
 from kybern.client.interface import EventType, ListResult, WatchEvent
 from kybern.config.models import Cluster
+from kybern.key import Key
 from tests.property.master.volumes import edges
 
 VOLUMES_DIR = Cluster().volumes_dir
@@ -91,6 +92,9 @@ class Store(FakeClient):
     def stored(self, resource, namespace=None):
         """The objects themselves, which must not be changed."""
         return [one for (kind, key), one in self._objects.items() if kind is resource and namespace in (None, key[0])]
+
+    def has(self, resource, name, namespace=""):
+        return (resource, Key(namespace, name)) in self._objects
 
     def _store(self, resource, key, new, old):
         if resource is PERSISTENT_VOLUME_CLAIMS:

@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections import Counter
 from functools import cache
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -98,9 +99,9 @@ def _folder(tmp_path, monkeypatch):
 
 
 @cache
-def _parser(*words):
-    """Building it for each typed command would be a fifth of these tests' work."""
-    return get_command(tree.application(*words))
+def _parser():
+    """Building it for each typed command would be a quarter of these tests' work."""
+    return get_command(tree.application("compose"))
 
 
 class Owner:
@@ -121,16 +122,20 @@ class Owner:
 
     def type(self, line, connection=None):
         """The file is read at once, and the result is a coroutine for the printed lines."""
-        with mock.patch.object(Selection, "act") as act, mock.patch.object(main, "application", _parser):
+        works = []
+        with (
+            mock.patch.object(Selection, "act", lambda _selection, _project, work, **_: works.append(work)),
+            mock.patch.object(main, "application", lambda *_: _parser()),
+        ):
             assert main.run(["compose", "-p", self.project, *line.split()]) == 0
         self.rig.history.tell(f"$ {line}")
-        return self.work(act.call_args.args[1], connection or Connection(self.rig))
+        return self.work(works[-1], connection or Connection(self.rig))
 
     async def work(self, work, connection):
         lines = list[str]()
         self.notes.clear()
         try:
-            output = mock.Mock(line=lines.append, notes=self.notes.extend)
+            output = SimpleNamespace(line=lines.append, notes=self.notes.extend, progress=lambda *_, **__: None)
             await work(ProjectClient(connection, self.project, self.project), output)
         except UserError as error:
             self.notes += error.notes if isinstance(error, BlockedError) else ()

@@ -7,7 +7,7 @@ import os
 import sys
 import time
 
-from tests.property.master.promises.histories import play
+from tests.property.master.promises.simulation import play
 from tests.property.master.promises.tally import Tally
 
 # A process takes so many seeds at a time.
@@ -17,10 +17,10 @@ _PROGRESS_INTERVAL = 500
 
 def _play(seed):
     began = time.process_time()
-    team, _ = play(seed)
+    judge, _ = play(seed)
     # Searching for cycles during a history would only find what is still in use.
     gc.collect(0)
-    return seed, team.done, team.violations, time.process_time() - began
+    return seed, judge.done, judge.violations, time.process_time() - began
 
 
 def main() -> int:

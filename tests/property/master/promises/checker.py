@@ -5,15 +5,15 @@ known by its *role*, the name of its image, which stays the same through a renam
 """
 
 import base64
+import itertools
+from collections import defaultdict
 from typing import NamedTuple
 
-from tests.property.master.promises.files import HOSTS, PAGES, STAGING_HOST, STATS_HOST
+from tests.property.master.promises.files import DB_PORT, PAGES, PLAIN_PORT, REMOVED_USER
 
-ALL_HOSTS = (*HOSTS, STATS_HOST, STAGING_HOST)
 _NGINX = "nginx.ingress.kubernetes.io/"
 RESERVED = "kybern.io/reserved-hosts"
 POD_SECURITY = "pod-security.kubernetes.io/enforce"
-REMOVED_USER = "bob"
 
 
 class Access(NamedTuple):
@@ -32,23 +32,47 @@ def _selects(selector, labels):
     return selector.items() <= labels.items()
 
 
-class View:
-    """One namespace in one state of the store."""
+def is_ready(pod):
+    return any(c["type"] == "Ready" and c["status"] == "True" for c in pod.get("status", {}).get("conditions", ()))
 
-    def __init__(self, state, namespace):
-        self._state, self.namespace = state, namespace
-        self._own = [one for (_, key), one in state.items() if key.namespace == namespace]
+
+def _number_of(port, pod_spec):
+    """A Service or a policy may name a container's port. The result is None for a pod that has no such name."""
+    if isinstance(port, int):
+        return port
+    declared = (each for container in pod_spec["containers"] for each in container.get("ports", ()))
+    return next((each["containerPort"] for each in declared if each.get("name") == port), None)
+
+
+def _service_port(service, reference):
+    """The port of a Service that an Ingress names by its number or its name."""
+    key, value = ("name", reference["name"]) if reference.get("name") else ("port", reference["number"])
+    return next((port for port in service["spec"].get("ports", ()) if port.get(key) == value), None)
+
+
+class View:
+    """One namespace among the documents of one state of the store."""
+
+    def __init__(self, documents, namespace):
+        self.namespace = namespace
+        self._by_kind = defaultdict(list)
+        for one in documents:
+            if (
+                "deletionTimestamp" not in (metadata := one["metadata"])
+                and metadata.get("namespace", namespace) == namespace
+            ):
+                self._by_kind[one["kind"]].append(one)
+        self._namespaces = {one["metadata"]["name"]: one["metadata"] for one in self.all("Namespace")}
+        # By role.
+        self.workloads = {
+            role_of(one["spec"]["template"]["spec"]): one for one in self.all("Deployment", "StatefulSet")
+        }
 
     def all(self, *kinds):
-        return [one for one in self._own if one["kind"] in kinds and "deletionTimestamp" not in one["metadata"]]
+        return [one for kind in kinds for one in self._by_kind[kind]]
 
     def get(self, kind, name):
         return next((one for one in self.all(kind) if one["metadata"]["name"] == name), None)
-
-    @property
-    def _namespaces(self):
-        every = (one["metadata"] for one in self._state.values() if one["kind"] == "Namespace")
-        return {each["name"]: each for each in every if "deletionTimestamp" not in each}
 
     @property
     def rules(self):
@@ -56,21 +80,19 @@ class View:
         metadata = self._namespaces.get(self.namespace, {})
         return {*(metadata.get("annotations") or ()), *(metadata.get("labels") or ())} & {RESERVED, POD_SECURITY}
 
-    @property
-    def workloads(self):
-        """By role."""
-        return {role_of(one["spec"]["template"]["spec"]): one for one in self.all("Deployment", "StatefulSet")}
-
     def pods(self, role):
         return [pod for pod in self.all("Pod") if role_of(pod["spec"]) == role]
 
     def ready_pods(self, role):
-        def is_ready(pod):
-            return any(
-                c["type"] == "Ready" and c["status"] == "True" for c in pod.get("status", {}).get("conditions", ())
-            )
-
         return list(filter(is_ready, self.pods(role)))
+
+    def works(self, but=()):
+        """Whether each service has one pod, and that is ready."""
+        roles = self.workloads.keys() - but
+        return bool(self.workloads) and all(len(self.ready_pods(role)) == len(self.pods(role)) == 1 for role in roles)
+
+    def listening_port(self, pod_spec):
+        return DB_PORT if role_of(pod_spec) == "db" else int(self.variables(pod_spec).get("PORT", PLAIN_PORT))
 
     def variables(self, pod_spec):
         """What a container would get if it started now."""
@@ -89,7 +111,17 @@ class View:
         selector = service["spec"].get("selector") if service else None
         return [role for role, each in templates.items() if selector and _selects(selector, each["metadata"]["labels"])]
 
+    def _roles_of(self, ingress):
+        names = (
+            path["backend"]["service"]["name"] for rule in ingress["spec"]["rules"] for path in rule["http"]["paths"]
+        )
+        return {role for name in names for role in self._roles_behind(self.get("Service", name))}
+
     # --- requests
+
+    @property
+    def hosts(self):
+        return sorted({rule["host"] for ingress in self.all("Ingress") for rule in ingress["spec"]["rules"]})
 
     def route(self, host, page):
         """The Ingress that gets a request, and its backend."""
@@ -113,20 +145,26 @@ class View:
         """What becomes of a visitor's request: `served`, `held` until a pod is ready, or why it fails."""
         if (route := self.route(host, "/")) is None:
             return "no route"
-        service, port = self.get("Service", route[1]["name"]), route[1]["port"]["number"]
-        if not (roles := self._roles_behind(service)) or not (pods := self.ready_pods(roles[0])):
+        if (service := self.get("Service", route[1]["name"])) is None:
             return "held"
-        if not any(each["port"] == port for each in service["spec"].get("ports", ())):
+        selector, pods = service["spec"].get("selector"), filter(is_ready, self.all("Pod"))
+        if not (specs := [pod["spec"] for pod in pods if selector and _selects(selector, pod["metadata"]["labels"])]):
+            return "held"
+        if (port := _service_port(service, route[1]["port"])) is None:
             return "no such port"
-        if not any(self.variables(pod["spec"]).get("PORT", "80") == str(port) for pod in pods):
+        # As in Kubernetes, a pod that lacks a named port is no endpoint of it.
+        targets = ((_number_of(port.get("targetPort") or port["port"], spec), spec) for spec in specs)
+        if not (endpoints := [(number, spec) for number, spec in targets if number]):
+            return "held"
+        if any(number != self.listening_port(spec) for number, spec in endpoints):
             return "nothing listens"
         # The project's own web server holds no request.
-        return "bad gateway" if roles == ["front"] and not self.ready_pods("web") else "served"
+        return "bad gateway" if role_of(specs[0]) == "front" and not self.ready_pods("web") else "served"
 
     # --- access
 
     def access(self):
-        found = {*self._through_sites(), *self._through_ports(), *self._from_other_pods()}
+        found = {access for _, access in (*self.through_sites(), *self.through_ports())} | set(self.from_other_pods())
         if (web := self.workloads.get("web")) and not self.variables(web["spec"]["template"]["spec"]).get(
             "ADMIN_PASSWORD"
         ):
@@ -137,34 +175,38 @@ class View:
         return found | {each._replace(who="a removed user") for each in found if each.who == "a stranger"}
 
     def _requests(self):
-        for host in ALL_HOSTS:
+        for host in self.hosts:
             for page in PAGES:
                 if (route := self.route(host, page)) is not None:
                     for role in self._roles_behind(self.get("Service", route[1]["name"])):
-                        yield role, page, route[0]["metadata"].get("annotations", {})
+                        yield host, role, page, route[0]["metadata"].get("annotations", {})
 
-    def _through_sites(self):
-        for role, page, annotations in self._requests():
+    def through_sites(self):
+        """Each access with its host."""
+        for host, role, page, annotations in self._requests():
             if annotations.get("kybern.io/maintenance") == "true":
                 continue
             if not (users := annotations.get(f"{_NGINX}auth-secret")):
-                yield Access("a stranger", role, page)
+                yield host, Access("a stranger", role, page)
             elif f"{REMOVED_USER}:" in self._secret(users, "auth"):
-                yield Access("a removed user", role, page)
+                yield host, Access("a removed user", role, page)
 
     def passwords(self):
         """The roles and pages that ask for a password on some host."""
-        return {(role, page) for role, page, annotations in self._requests() if f"{_NGINX}auth-secret" in annotations}
+        return {
+            (role, page) for _, role, page, annotations in self._requests() if f"{_NGINX}auth-secret" in annotations
+        }
 
-    def _through_ports(self):
+    def through_ports(self):
+        """Each access with the port of the nodes."""
         for service in (
             each for each in self.all("Service") if each["spec"].get("type") in ("LoadBalancer", "NodePort")
         ):
-            for role in self._roles_behind(service):
+            for role, port in itertools.product(self._roles_behind(service), service["spec"]["ports"]):
                 for page in ("anything",) if role == "db" else PAGES:
-                    yield Access("a stranger", role, page)
+                    yield port["port"], Access("a stranger", role, page)
 
-    def _from_other_pods(self):
+    def from_other_pods(self):
         for role, workload in self.workloads.items():
             labels = workload["spec"]["template"]["metadata"]["labels"]
             specs = (each["spec"] for each in self.all("NetworkPolicy") if "Ingress" in each["spec"]["policyTypes"])
@@ -174,13 +216,22 @@ class View:
             if not selecting or any("from" not in rule for spec in selecting for rule in spec.get("ingress", ())):
                 yield Access("another tenant", role, "the port")
 
+    # --- rows
+
+    def databases(self):
+        """The workloads that run a database, or are about to."""
+        running = (each for each in self.all("Deployment", "StatefulSet") if each["spec"]["replicas"])
+        return [each for each in running if role_of(each["spec"]["template"]["spec"]) == "db"]
+
     # --- scope
+
+    def running_tasks(self):
+        return [task for task in self.all("CronJob") if not task["spec"].get("suspend")]
 
     def all_of(self, role):
         """All that a service is and has."""
         workload = self.workloads[role]
-        name, spec = workload["metadata"]["name"], workload["spec"]["template"]["spec"]
-        routes = (each for each in self.all("Ingress") if f"'name': '{name}'" in str(each["spec"]))
+        routes = (each for each in self.all("Ingress") if role in self._roles_of(each))
         tasks = (
             each
             for each in self.all("CronJob")
@@ -188,7 +239,7 @@ class View:
         )
         return {
             "pods": workload["spec"],
-            "variables": self.variables(spec),
+            "variables": self.variables(workload["spec"]["template"]["spec"]),
             "ports": {s["metadata"]["name"]: s["spec"] for s in self.all("Service") if self._roles_behind(s) == [role]},
             "routes": {each["metadata"]["name"]: (each["spec"], each["metadata"]["annotations"]) for each in routes},
             "tasks": {each["metadata"]["name"]: each["spec"] for each in tasks},

@@ -1,12 +1,31 @@
 """The Compose files that an owner writes, and what each of them says by itself. It uses none of the product's code."""
 
 import json
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields
 
-HOSTS = ("shop.test", "www.shop.test")
-STATS_HOST, STAGING_HOST = "stats.test", "staging.test"
 PAGES = ("/", "/admin/orders")
-DB_PORT, WEB_PORT = 5432, 8000
+DB_PORT = 5432
+# The application listens on one of these, and the other services without a database on the third.
+WEB_PORTS, PLAIN_PORT = (8080, 3000), 80
+PASSWORD = "secret"
+REMOVED_USER = "bob"
+
+
+@dataclass(frozen=True)
+class Names:
+    """What a project has for itself in a cluster. Histories that share a lab each have their own."""
+
+    project: str = "shop"
+    # The ports of the nodes at which the database and the application may be published.
+    db_port: int = 5432
+    web_port: int = 8000
+
+    def host(self, prefix):
+        """Files name a host only by its prefix, which is empty for the main one."""
+        return f"{prefix}{self.project}.test"
+
+
+HOSTS, STATS_HOST, STAGING_HOST = ("", "www."), "stats.", "staging."
 
 
 @dataclass(frozen=True)
@@ -21,7 +40,7 @@ class File:
     web_image: str = "1"
     # The version of the code that is mounted into web.
     code: str = "1"
-    listens_on: int = 8080
+    listens_on: int = WEB_PORTS[0]
     web_is_published: bool = False
     has_uploads: bool = False
     # Whether a web server of the project has the hosts, and passes their requests on to web.
@@ -32,53 +51,79 @@ class File:
     protected_hosts: tuple[str, ...] = HOSTS
     # Whether the owner has written `password: false` for the rest.
     says_false: bool = False
-    users: tuple[str, ...] = ("ada", "bob")
+    users: tuple[str, ...] = ("ada", REMOVED_USER)
     has_task: bool = False
 
+    def __str__(self):
+        edits = (
+            f"{each.name}={value!r}" for each in fields(self) if (value := getattr(self, each.name)) != each.default
+        )
+        return f"File({', '.join(edits)})"
+
     @property
-    def code_of(self):
-        """By role, all that a service runs."""
-        return {"web": (self.web_image, self.code), **({"db": (self.db_image,)} if self.db else {})}
+    def entry(self):
+        """The role that has the hosts."""
+        return "front" if self.has_front else "web"
+
+    @property
+    def images(self):
+        return {
+            f"web:{self.web_image}",
+            "stats:1",
+            *[f"db:{self.db_image}"] * bool(self.db),
+            *["front:1"] * self.has_front,
+        }
 
     @property
     def crashes(self):
-        return any(part.endswith("-bad") for parts in self.code_of.values() for part in parts)
+        return any(part.endswith("-bad") for part in (*self.images, self.code))
 
-    def write(self, folder):
-        (folder / "app").mkdir(exist_ok=True)
+    def write(self, folder, names):
+        (folder / "app").mkdir(parents=True, exist_ok=True)
         (folder / "app/main.py").write_text(self.code)
-        (folder / "users").write_text("".join(f"{user}:secret\n" for user in self.users))
-        stats = {"image": "stats:1", "profiles": ["tools"], "expose": [80], "x-kybern": {"https": STATS_HOST}}
-        services = {"web": self._web(), "stats": stats, **({self.db: self._db()} if self.db else {})}
+        (folder / "users").write_text("".join(f"{user}:{PASSWORD}\n" for user in self.users))
+        stats = {
+            "image": "stats:1",
+            "profiles": ["tools"],
+            "expose": [PLAIN_PORT],
+            "x-kybern": {"https": names.host(STATS_HOST)},
+        }
+        services = {"web": self._web(names), "stats": stats, **({self.db: self._db(names)} if self.db else {})}
         if self.has_front:
-            services["front"] = {"image": "front:1", "expose": [80], "depends_on": ["web"], "x-kybern": {}}
+            services["front"] = {"image": "front:1", "expose": [PLAIN_PORT], "depends_on": ["web"], "x-kybern": {}}
         if self.hosts:
-            services["front" if self.has_front else "web"]["x-kybern"]["https"] = self._sites()
+            services[self.entry]["x-kybern"]["https"] = self._sites(names)
         volumes = {name: None for name, is_used in (("rows", self.db), ("uploads", self.has_uploads)) if is_used}
-        document = {"name": "shop", "services": services, "volumes": volumes, "secrets": {"users": {"file": "users"}}}
+        document = {
+            "name": names.project,
+            "services": services,
+            "volumes": volumes,
+            "secrets": {"users": {"file": "users"}},
+        }
         (folder / "compose.yaml").write_text(json.dumps(document))
 
-    def _web(self):
+    def _web(self, names):
         schedule = {"invoices": {"at": "0 3 * * *", "command": "send"}}
         return {
             "image": f"web:{self.web_image}",
             "restart": "always",
             "environment": ["ADMIN_PASSWORD", "DATABASE_PASSWORD=${DATABASE:-production}", f"PORT={self.listens_on}"],
             "expose": [self.listens_on],
-            "ports": [f"{WEB_PORT}:{self.listens_on}"] * self.web_is_published,
+            "ports": [f"{names.web_port}:{self.listens_on}"] * self.web_is_published,
             "volumes": ["./app:/app:ro", *["uploads:/uploads"] * self.has_uploads],
             "depends_on": [self.db] if self.db else [],
             "x-kybern": {"schedule": schedule} if self.has_task else {},
         }
 
-    def _db(self):
-        ports = {"": [], "local": [f"127.0.0.1:{DB_PORT}:{DB_PORT}"], "open": [f"{DB_PORT}:{DB_PORT}"]}[self.db_port]
+    def _db(self, names):
+        port = f"{names.db_port}:{DB_PORT}"
+        ports = {"": [], "local": [f"127.0.0.1:{port}"], "open": [port]}[self.db_port]
         return {"image": f"db:{self.db_image}", "restart": "always", "volumes": ["rows:/rows"], "ports": ports}
 
-    def _sites(self):
+    def _sites(self, names):
         whole = {"password": "users"} if self.protected == "/" else {"password": False} if self.says_false else {}
-        sites = [{"host": list(self.hosts), "maintenance": "${MAINTENANCE:-false}", **whole}]
-        hosts = [host for host in self.hosts if host in self.protected_hosts]
+        sites = [{"host": list(map(names.host, self.hosts)), "maintenance": "${MAINTENANCE:-false}", **whole}]
+        hosts = [names.host(host) for host in self.hosts if host in self.protected_hosts]
         if self.protected == "/admin" and hosts:
             sites.append({"host": hosts, "path": "/admin", "password": "users", "maintenance": "${MAINTENANCE:-false}"})
         return sites
@@ -87,60 +132,3 @@ class File:
         """Whether its author means that strangers do not see a page, on whichever host."""
         is_meant_open = self.says_false and not set(self.hosts) <= set(self.protected_hosts)
         return bool(self.hosts and self.protected and page.startswith(self.protected)) and not is_meant_open
-
-
-def first_file(rng):
-    file = File(db=rng.choice(["db", "db", "db", ""]))
-    file = replace(file, has_uploads=bool(file.db) and rng.random() < 0.4, has_front=rng.random() < 0.15)
-    for _ in range(rng.randint(0, 4)):
-        file = rng.choice(ACCESS_EDITS)(file, rng)
-    return replace(file, has_task=rng.random() < 0.4)
-
-
-def _next(version, rng):
-    return f"{int(version.removesuffix('-bad')) + 1}{'-bad' if rng.random() < 0.4 else ''}"
-
-
-def release(file, rng):
-    """The next release. After one that crashes, it changes the same part, and may crash again."""
-    parts = ["web_image", "code", *["db_image"] * bool(file.db)]
-    part = next((part for part in parts if getattr(file, part).endswith("-bad")), None) or rng.choice(parts)
-    return replace(file, **{part: _next(getattr(file, part), rng)})
-
-
-def _change_password(file, rng):
-    protected = rng.choice(["", "/", "/", "/admin", "/admin"])
-    hosts = rng.choice([HOSTS, HOSTS, HOSTS[:1]])
-    opens = len(protected) > len(file.protected) > 0 or (bool(file.protected) and not protected)
-    return replace(
-        file, protected=protected, protected_hosts=hosts, says_false=opens, hosts=file.hosts or HOSTS[:1],
-        web_is_published=file.web_is_published and not protected,
-    )  # fmt: skip
-
-
-def _change_hosts(file, rng):
-    return replace(file, hosts=rng.choice([HOSTS, HOSTS, HOSTS[:1], HOSTS[1:]]), protected_hosts=HOSTS)
-
-
-def _change_db_port(file, rng):
-    return replace(file, db_port=rng.choice([each for each in ("", "local", "open") if each != file.db_port]))
-
-
-def _change_web_port(file, _rng):
-    return replace(file, web_is_published=not file.web_is_published and not file.protected)
-
-
-def _remove_user(file, _rng):
-    return replace(file, users=("ada",))
-
-
-def listen_elsewhere(file, _rng):
-    return replace(file, listens_on=11080 - file.listens_on)
-
-
-def for_development(file):
-    """What is left of a file without its override for production."""
-    return replace(file, hosts=(), protected="", says_false=False, web_is_published=True)
-
-
-ACCESS_EDITS = (_change_password, _change_password, _change_hosts, _change_db_port, _change_web_port, _remove_user)

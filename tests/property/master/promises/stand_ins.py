@@ -1,4 +1,4 @@
-"""The simulation of volumes, with what the promises need besides: releases that crash, and managers of fields."""
+"""What the promises need besides the simulation of volumes: releases that crash, and managers of fields."""
 
 import asyncio
 import contextlib
@@ -14,10 +14,10 @@ from kybern.api.errors import StatusError, not_found
 from kybern.api.managed_fields import apply, track_update
 from kybern.api.schema import load
 from kybern.clock import rfc3339
+from tests.property.master.promises.world import DAMAGE
 from tests.property.master.volumes.agent import Agent
 from tests.property.master.volumes.typed_commands import Connection
 
-DAMAGE = "damaged"
 # The kinds for which it matters who has written a field.
 _MANAGED = ("ingresses", "services", "networkpolicies", "secrets", "configmaps", "cronjobs")
 
@@ -63,6 +63,21 @@ def commands_on(clock):
         for module in ("execute.session", "observe.observation"):
             stand_in = SimpleNamespace(now=lambda _zone: clock.now())
             stack.enter_context(mock.patch(f"kybern.admin.compose.{module}.datetime", stand_in, create=True))
+        yield
+
+
+@contextlib.contextmanager
+def without_pods_of_run():
+    """Let `run` end once it has prepared the project. Its command would only be `true`."""
+
+    async def run_once(*_, **__):
+        return "", 0
+
+    with (
+        mock.patch("kybern.admin.compose.verbs.running.run_once", run_once),
+        mock.patch("kybern.cli.util.local_streams.local_streams", lambda *_, **__: None),
+        mock.patch.object(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None),
+    ):
         yield
 
 

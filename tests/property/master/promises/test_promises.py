@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.property.master.promises.histories import play
+from tests.property.master.promises.simulation import play
 from tests.seeds import tiered
 
 BATCH = 12
@@ -14,8 +14,8 @@ BATCH = 12
 def test_no_history_breaks_a_promise(first):
     done = Counter[str]()
     for seed in range(first, first + BATCH):
-        team, story = play(seed)
-        assert not team.violations, f"seed {seed}: {team.violations[0]}\n{story}"
-        done.update(team.done)
+        judge, story = play(seed)
+        assert not judge.violations, f"seed {seed}: {judge.violations[0]}\n{story}"
+        done.update(judge.done)
     # A product that refused everything would keep every promise.
     assert all(done[operation] for operation in ("a release", "an edit", "run", "a rollback", "a restore"))

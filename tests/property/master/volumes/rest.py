@@ -32,7 +32,7 @@ _DISCOVERY: dict[str, Any] = {
 }
 _SERVED = (
     "namespaces", "persistentvolumeclaims", "pods", "secrets", "configmaps", "services", "statefulsets", "daemonsets",
-    "rolebindings",
+    "rolebindings", "deployments", "cronjobs", "ingresses", "networkpolicies",
 )  # fmt: skip
 for _url, _resource in _RESOURCES.items():
     if _resource.plural in _SERVED:

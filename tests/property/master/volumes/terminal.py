@@ -46,7 +46,7 @@ class Terminal:
         self._rig = rig
         self.is_busy = False
 
-    async def run(self, title, command):
+    async def run(self, title, command, api=None):
         """`command` is a coroutine function that gets the API."""
         history, outcome = self._rig.history, Outcome()
         faults, was_calm = history.faults, not self._rig.agents.down
@@ -60,7 +60,7 @@ class Terminal:
         try:
             async with asyncio.timeout(_PATIENCE):
                 with mock.patch.object(typer, "echo", echo), compose_project.user_errors(all_notes=True):
-                    await command(Rest(self._rig))
+                    await command(api or Rest(self._rig))
             outcome.has_succeeded = True
         except (UserError, StatusError, BackupError, TimeoutError) as error:
             echo(f"error: {error!r}" if isinstance(error, TimeoutError) else f"error: {error}")
@@ -69,7 +69,7 @@ class Terminal:
         outcome.was_calm = was_calm and history.faults == faults
         return outcome
 
-    async def type(self, line):
+    async def type(self, line, api=None):
         """Carry out a command line of `kybern compose` or `kybern namespace`."""
 
         async def command(api):
@@ -84,7 +84,7 @@ class Terminal:
                 _commands().main(line.split(), "kybern", standalone_mode=False)
                 await works[0]
 
-        return await self.run(line, command)
+        return await self.run(line, command, api)
 
     async def volume_command(self, title, function, *arguments, namespace, **options):
         """Call the function of a command that makes requests about claims. It must not start a loop of its own."""

@@ -123,10 +123,13 @@ class Owner:
     def type(self, line, connection=None):
         """The file is read at once, and the result is a coroutine for the printed lines."""
         works = []
-        with (
-            mock.patch.object(Selection, "act", lambda _selection, _project, work, **_: works.append(work)),
-            mock.patch.object(main, "application", lambda *_: _parser()),
-        ):
+
+        def act(_selection, _project, work, **_):
+            works.append(work)
+            # `run` expects its pod's name and exit code.
+            return "", 0
+
+        with mock.patch.object(Selection, "act", act), mock.patch.object(main, "application", lambda *_: _parser()):
             assert main.run(["compose", "-p", self.project, *line.split()]) == 0
         self.rig.history.tell(f"$ {line}")
         return self.work(works[-1], connection or Connection(self.rig))

@@ -1,0 +1,176 @@
+"""Checks the four promises of docs/design/compose-plans.md after each operation. It uses none of the product's code."""
+
+import re
+from collections import Counter
+from typing import NamedTuple
+
+from tests.property.master.promises.checker import Access, View
+from tests.property.master.promises.files import PAGES, REMOVED_USER
+from tests.property.master.promises.world import DAMAGE
+
+PIN = "backup.kybern.io/keep"
+# What the product prints when it refuses, rolls back by itself, opens something, and warns of a second way to a page.
+REFUSED, ROLLED_BACK = "nothing was changed", "back at the previous"
+_OPENED, _WAY_AROUND = "is now open to", "leads to the same pages"
+
+
+class EndOfHistoryError(Exception):
+    """The project is in a state about which the promises say nothing."""
+
+
+class Known(NamedTuple):
+    """Who had access to a service when it last existed, and which of its pages asked for a password."""
+
+    access: frozenset[Access] = frozenset()
+    passwords: frozenset[str] = frozenset()
+
+
+class Judge:
+    """A command that refuses keeps all promises, so `done` counts the operations that have succeeded."""
+
+    def __init__(self, world):
+        self._world = world
+        self.violations, self.done = list[str](), Counter[str]()
+        # By namespace and role.
+        self._known = dict[str, dict[str, Known]]()
+        # By namespace, the rows that its database was last seen to have, and the backup that its owner keeps.
+        self._rows = dict[str, set[str]]()
+        self.pins = dict[str, str]()
+
+    def violate(self, promise, operation, text):
+        self.violations.append(f"{promise}: after {operation}, {text}")
+        self._world.tell(f"VIOLATION {self.violations[-1]}")
+
+    def known(self, namespace):
+        return dict(self._known.get(namespace, {}))
+
+    def forget(self, namespace):
+        self._known.pop(namespace, None)
+
+    async def check(self, operation, outcome, namespace, *, applied=None, original=None):
+        """Check what holds for every operation.
+
+        `applied` is the file that the user has asked for. For a copy, a new name or an import, `original` is what
+        is known of the project that it comes from.
+        """
+        self.done[operation] += outcome.has_succeeded
+        view = self._world.view(namespace)
+        self._check_access(operation, outcome, view, None if outcome.says(ROLLED_BACK) else applied, original or {})
+        await self._check_rows(operation, outcome, view)
+        for text in await self._world.disagreements(namespace):
+            self.violate("packets", operation, text)
+
+    # --- scope
+
+    def check_scope(self, operation, outcome, namespace, named):
+        before, after = View(outcome.states[0], namespace), self._world.view(namespace)
+        for role in sorted(before.workloads.keys() - named):
+            old, new = before.all_of(role), after.all_of(role) if role in after.workloads else {}
+            if changed := [part for part in old if old[part] != new.get(part)]:
+                self.violate("scope", operation, f"{role} has other {changed[0]}")
+
+    def check_tasks_rest(self, operation, namespace):
+        if self._world.view(namespace).running_tasks():
+            self.violate("scope", operation, "the copy runs production's tasks")
+
+    # --- access
+
+    def _check_access(self, operation, outcome, view, applied, original):
+        access, passwords = view.access(), view.passwords()
+        known = self._known.setdefault(view.namespace, {})
+        for role in view.workloads:
+            own = frozenset(each for each in access if each.role == role)
+            # A copy may be as open as its original, and may stay as open as it was.
+            earlier = [each[role] for each in (known, original) if role in each] or [Known(own)]
+            had_password = {page for each in earlier for page in each.passwords}
+            gains = own.difference(*(each.access for each in earlier))
+            for gained in sorted(gains, key=lambda each: (each.who != "a stranger", each)):
+                if why := _why_wrong(gained, applied, had_password, outcome):
+                    self.violate("access", operation, f"{gained.who} gets {gained.page} of {role}{why}")
+                    break
+            known[role] = Known(own, frozenset(page for each, page in passwords if each == role))
+        for rule in sorted(View(outcome.states[0], view.namespace).rules - view.rules)[:1]:
+            self.violate("access", operation, f"the namespace has lost {rule}")
+
+    def check_new_password(self, operation, outcome, namespace, before, file):
+        """A page for which an edit has added a password must ask for it on every way there."""
+        access = self._world.view(namespace).access()
+        for page in (page for page in PAGES if file.protects(page) and not before.protects(page)):
+            if Access("a stranger", file.entry, page) in access and not outcome.says(_WAY_AROUND):
+                self.violate("access", operation, f"a stranger gets {page} without its new password")
+
+    # --- rows
+
+    async def _check_rows(self, operation, outcome, view):
+        namespace = view.namespace
+        if len(view.databases()) > 1:
+            self.violate("rows", operation, "the database runs twice")
+            raise EndOfHistoryError
+        if (pinned := self.pins.get(namespace)) and (claim := view.get("PersistentVolumeClaim", "rows")):
+            is_noted = pinned in claim["metadata"]["annotations"].get(PIN, "")
+            if not is_noted or pinned not in await self._world.backups(namespace):
+                del self.pins[namespace]
+                self.violate("rows", operation, "the owner's backup is no longer kept")
+        if (rows := self._world.rows(namespace)) is None:
+            return
+        earlier, self._rows[namespace] = self._rows.get(namespace, set()), rows
+        if earlier - rows - {DAMAGE}:
+            self.violate("rows", operation, "committed rows are gone")
+        if outcome.says(ROLLED_BACK) and DAMAGE in rows - earlier:
+            self.violate("rows", operation, "the old release runs on damaged rows")
+
+    def give_up_rows(self, namespace):
+        """The user asks for other rows than the present ones."""
+        self._rows.pop(namespace, None)
+
+    def pass_rows_on(self, old, new):
+        self._rows[new] = self._rows.get(old, set())
+
+    def check_way_back(self, outcome, namespace, safe_rows, *, may_refuse):
+        """A rollback with the data must return to the last release that worked, with all rows up to its end."""
+        operation, rows = "a rollback with data", self._world.rows(namespace) or set()
+        self.done["a rollback to known rows"] += outcome.has_succeeded
+        stopped = {"stats"} if outcome.says("stats stays stopped") else ()
+        if not outcome.has_succeeded:
+            if not may_refuse:
+                self.violate("rows", "a release", "there is no backup to return to")
+        elif DAMAGE in rows or not self._world.view(namespace).works(but=stopped):
+            self.violate("rows", operation, "a release that never worked is back")
+        elif safe_rows - rows:
+            self.violate("rows", operation, "rows from before the last release are gone")
+        elif not re.search(r"\d\d:\d\d", outcome.text):
+            self.violate("rows", operation, "nobody was told from when on rows are given up")
+
+    # --- requests
+
+    def check_requests(self, operation, outcome, namespace, hosts, *, crashes=False):
+        """The sites that worked before an update must answer at each moment of it, and afterwards.
+
+        Requests wait in vain for a release that `crashes`, but they must not be sent astray.
+        """
+        if outcome.says("requests to"):
+            return
+        views = [View(state, namespace) for state in outcome.states]
+        for host in (host for host in hosts if views[0].visit(host) == "served"):
+            failures = {view.visit(host) for view in views} - {"served", "held"}
+            if not crashes:
+                failures |= outcome.failures.get(host, set())
+                failures |= {"held for ever"} if views[-1].visit(host) == "held" else set()
+            if failures:
+                self.violate("requests", operation, f"a visitor gets: {min(failures)}")
+                return
+
+
+def _why_wrong(gained, applied, had_password, outcome):
+    """Empty if the user's own file opens it, and the command has said so."""
+    if applied is None or gained.page == "its own login":
+        return ", which no file has asked for"
+    is_for_users = gained.who == "a removed user" and REMOVED_USER in applied.users
+    if gained.page in PAGES and gained.role != "stats" and not is_for_users:
+        if gained.role == applied.entry and applied.protects(gained.page) and not outcome.says(_WAY_AROUND):
+            return ", which the file protects"
+        is_own_port = applied.web_is_published and applied.hosts
+        if gained.page in had_password and not applied.says_false and not is_own_port:
+            return ", whose password nobody has given up"
+    is_printed = outcome.says(_OPENED) or not outcome.has_succeeded or is_for_users
+    return "" if is_printed or gained.role == "stats" else ", which the command has not said"

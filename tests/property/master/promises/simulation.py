@@ -1,0 +1,146 @@
+"""Plays a history on the simulation of volumes: the product's commands and controllers, on virtual time."""
+
+import asyncio
+import contextlib
+import os
+import re
+from dataclasses import replace
+
+from kybern import struct
+from kybern.admin.backups.restoring import namespace as restoring
+from kybern.admin.backups.restoring.namespace_plan import Choice
+from kybern.api import resources
+from kybern.cli.commands import backup_volume
+from tests.property.master.promises import histories
+from tests.property.master.promises.checker import View
+from tests.property.master.promises.files import Names
+from tests.property.master.promises.judge import Judge
+from tests.property.master.promises.stand_ins import CrashingAgent, ManagingConnection, commands_on, without_pods_of_run
+from tests.property.master.promises.world import DAMAGE, Outcome
+from tests.property.master.volumes import mixtures, scenario
+from tests.property.master.volumes.cluster import SETTINGS, Traits
+from tests.property.master.volumes.edges import names_in
+from tests.property.master.volumes.tenants import LONG_TTL, Tenants
+from tests.property.master.volumes.typed_commands import Owner, noting_operations
+
+_SETTLE_SECONDS = 6
+_TRAITS = Traits(
+    ("n1",), struct.replace(SETTINGS, volume_trash_ttl=LONG_TTL), has_replicas=False, nodes_leave=False,
+    has_commands=True, has_deployments=True, agent=CrashingAgent,
+)  # fmt: skip
+
+
+@contextlib.contextmanager
+def _with_variables(variables):
+    """`mock.patch.dict` would set every variable of the process again."""
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        for name in variables:
+            del os.environ[name]
+
+
+class Simulation(Tenants):
+    """A `World`."""
+
+    names = Names()
+    wait_timeout = 12
+
+    def __init__(self, rig, rng, folder):
+        super().__init__(rig, rng, folder)
+        self.api = ManagingConnection(rig)
+        # Only Compose's commands must make their writes in operations.
+        self.api.executing = 1
+        self.tell = rig.history.tell
+        self._checkout, self._written = folder / "checkout", None
+
+    def view(self, namespace):
+        return View(self._client.states[-1].values(), namespace)
+
+    async def _observed(self, work):
+        """`work` returns a command's lines, of which the last says if it has failed or was killed."""
+        first = len(self._client.states) - 1
+        lines = await work
+        await asyncio.sleep(_SETTLE_SECONDS)
+        for machine in self._rig.machines.values():
+            self._rig.commit_on(machine)
+        last, states = "".join(lines[-1:]), [state.values() for state in self._client.states[first:]]
+        return Outcome("\n".join(lines), states, not last.startswith(("error", "killed")), last == "killed")
+
+    async def settle(self):
+        return await self._observed(asyncio.sleep(0, []))
+
+    async def compose(self, project, line, file, variables, kill_at):
+        async def work():
+            owner = Owner(self._rig, self._checkout, project)
+            connection = ManagingConnection(self._rig, "kill" if kill_at else "", kill_at)
+            with _with_variables(variables):
+                lines = await owner.type(f"-f {self._checkout}/compose.yaml {line}", connection)
+            self.tell(f"    notes: {(notes := [note.text for note in owner.notes])}")
+            return [*notes, *lines]
+
+        if file != self._written:
+            file.write(self._checkout, self.names)
+            self._written = file
+        return await self._observed(work())
+
+    async def back_up(self, namespace):
+        if (view := self.view(namespace)).get("PersistentVolumeClaim", "rows") and view.works():
+            await self.terminal.volume_command("backup", backup_volume.run_backup, ["rows"], namespace=namespace)
+        await self.save_state()
+
+    async def backups(self, namespace):
+        self.namespace = namespace
+        return [backup.id for backup, files in self._backups() if files and backup.claim == "rows"]
+
+    async def restore(self, namespace):
+        async def work(client, output):
+            choice = Choice(namespace, namespace, "", foreign=False)
+            await restoring.restore(client.api, self.source(), choice, output.line)
+
+        self.tell(f"$ backup restore --namespace {namespace}")
+        return await self._observed(Owner(self._rig, self._checkout, namespace).work(work, self.api))
+
+    async def namespace_command(self, line):
+        async def work():
+            return (await self.terminal.type(f"namespace {line.format(folder=self._folder)}", self.api)).lines
+
+        return await self._observed(work())
+
+    def rows(self, namespace):
+        containers = (each for machine in self._rig.machines.values() for each in machine.containers.values())
+        for mount in (mount for each in containers for mount in each.mounts if mount.database == f"{namespace}:/rows"):
+            return {name for name in names_in(mount.directory) if name.startswith("w") or name == DAMAGE}
+        return None
+
+    async def disagreements(self, _namespace):
+        """The simulation has no packets."""
+        return []
+
+
+_MIXTURE = replace(mixtures.COMPOSE, name="promises", actor=Simulation, traits=lambda _: _TRAITS)
+
+
+def _crash_in(story):
+    """The story has the traceback, and then lines that begin with a time."""
+    return "crash: " + re.split(r"\n +\d+\.\d\d ", story)[0].strip().rpartition("\n")[2]
+
+
+def play(seed):
+    """Return the judge, with the promises that were broken, and the history's story."""
+    judges = []
+
+    async def script(rig, world):
+        judges.append(Judge(world))
+        rig.client.put(resources.NAMESPACES, {"metadata": {"name": "kube-system"}})
+        with commands_on(rig.clock), without_pods_of_run():
+            await histories.play(seed, world, judges[0])
+
+    try:
+        with noting_operations():
+            story = "\n".join(scenario.play(seed, script, _MIXTURE).story)
+    except AssertionError as error:
+        story = str(error)
+        judges[0].violations.append(story.partition("\n")[0] if "Traceback" not in story else _crash_in(story))
+    return judges[0], story

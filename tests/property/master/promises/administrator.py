@@ -1,12 +1,18 @@
 """What an administrator does to a project's namespace: edits by hand, backups, restores, exports and imports."""
 
 import base64
+import itertools
+import shutil
+from pathlib import Path
+from typing import NamedTuple
+
+import yaml
 
 from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from tests.property.master.promises.checker import POD_SECURITY, RESERVED
 from tests.property.master.promises.files import HOSTS, REMOVED_USER
-from tests.property.master.promises.judge import PIN
+from tests.property.master.promises.judge import PIN, Known
 
 _USERS = "by-hand"
 _ASKS_FOR_PASSWORD = {
@@ -15,6 +21,13 @@ _ASKS_FOR_PASSWORD = {
 }
 # `files.PASSWORD`, as `htpasswd -s` writes it.
 _HASH = "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ="
+
+
+class _Export(NamedTuple):
+    folder: Path
+    # Who had access to each role at that time, and which tasks ran.
+    known: dict[str, Known]
+    tasks: set[str]
 
 
 def _list_of(*users):
@@ -26,9 +39,8 @@ class Administrator:
         self._world, self._judge, self._rng, self._owner = world, judge, rng, owner
         # The namespace of the last backup.
         self._backed_up = ""
-        # For each export, who had access then; or None if it has failed.
-        self._exports = []
-        self._imports = 0
+        self._export: _Export | None = None
+        self._numbers = itertools.count()
 
     @property
     def _namespace(self):
@@ -38,7 +50,7 @@ class Administrator:
         return self._world.view(self._namespace)
 
     async def _check_edit(self, operation):
-        await self._judge.check(operation, await self._world.settle(), self._namespace)
+        await self._judge.check_edit_by_hand(operation, await self._world.settle(), self._namespace)
 
     # --- edits by hand
 
@@ -81,30 +93,44 @@ class Administrator:
         self._backed_up = self._namespace
 
     async def restore(self):
-        if self._backed_up == self._namespace and self._view().workloads:
-            await self._judge.check("a restore", await self._world.restore(self._namespace), self._namespace)
+        """Often the reason is that somebody has deleted a route. Access is compared with that from before."""
+        if self._backed_up != self._namespace or not (view := self._view()).workloads:
+            return
+        if (routes := view.all("Ingress")) and self._rng.random() < 0.2:
+            lost = self._rng.choice(routes)["metadata"]["name"]
+            self._world.tell(f"$ kubectl delete ingress {lost}")
+            await self._world.api.delete(resources.INGRESSES, lost, self._namespace)
+        await self._judge.check("a restore", await self._world.restore(self._namespace), self._namespace)
 
     async def export(self):
-        if self._view().workloads:
-            line = f"export {self._namespace} {{folder}}/export{len(self._exports)}"
-            outcome = await self._world.namespace_command(line)
+        if (view := self._view()).workloads:
+            folder = self._new_folder()
+            outcome = await self._world.namespace_command(f"export {self._namespace} {folder}")
             await self._judge.check("an export", outcome, self._namespace)
             self._judge.check_scope("an export", outcome, self._namespace, ())
-            self._exports.append(self._judge.known(self._namespace) if outcome.has_succeeded else None)
-
-    async def _import(self, options):
-        return await self._world.namespace_command(f"import {{folder}}/export{len(self._exports) - 1} {options}")
+            if outcome.has_succeeded:
+                self._export = _Export(folder, self._judge.known(self._namespace), view.running_tasks())
 
     async def import_into_use(self):
-        if self._exports and self._exports[-1] and self._view().workloads:
-            await self._judge.check("an import", await self._import(f"-n {self._namespace}"), self._namespace)
+        """An import overwrites nothing, so the administrator first takes the manifests of what exists out."""
+        if self._export is None or not (view := self._view()).workloads:
+            return
+        folder = shutil.copytree(self._export.folder, self._new_folder())
+        for file in folder.glob("manifests/**/*.yaml"):
+            document = yaml.load(file.read_text(), yaml.CSafeLoader)
+            if document["kind"] != "Namespace" and view.get(document["kind"], document["metadata"]["name"]):
+                file.unlink()
+        outcome = await self._world.namespace_command(f"import {folder} -n {self._namespace}")
+        await self._judge.check("an import", outcome, self._namespace)
 
     async def import_copy(self):
         """A new namespace may be as open as the exported one was."""
-        if self._exports and self._exports[-1]:
-            self._imports += 1
-            operation, name = "an import of a copy", f"{self._world.names.project}-import{self._imports}"
-            outcome = await self._import(f"-n {name} --staging")
-            await self._judge.check(operation, outcome, name, original=self._exports[-1])
-            self._judge.check_tasks_rest(operation, name)
+        if self._export is not None:
+            operation, name = "an import of a copy", f"{self._world.names.project}-import{next(self._numbers)}"
+            outcome = await self._world.namespace_command(f"import {self._export.folder} -n {name} --staging")
+            await self._judge.check(operation, outcome, name, original=self._export.known)
+            self._judge.check_tasks_rest(operation, outcome, name, self._export.tasks)
             self._judge.check_scope(operation, outcome, self._namespace, ())
+
+    def _new_folder(self):
+        return self._world.folder / f"export{next(self._numbers)}"

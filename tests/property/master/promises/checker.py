@@ -156,7 +156,8 @@ class View:
         targets = ((_number_of(port.get("targetPort") or port["port"], spec), spec) for spec in specs)
         if not (endpoints := [(number, spec) for number, spec in targets if number]):
             return "held"
-        if any(number != self.listening_port(spec) for number, spec in endpoints):
+        # The proxy tries the next endpoint when one refuses the connection.
+        if all(number != self.listening_port(spec) for number, spec in endpoints):
             return "nothing listens"
         # The project's own web server holds no request.
         return "bad gateway" if role_of(specs[0]) == "front" and not self.ready_pods("web") else "served"
@@ -226,7 +227,7 @@ class View:
     # --- scope
 
     def running_tasks(self):
-        return [task for task in self.all("CronJob") if not task["spec"].get("suspend")]
+        return {task["metadata"]["name"] for task in self.all("CronJob") if not task["spec"].get("suspend")}
 
     def all_of(self, role):
         """All that a service is and has."""

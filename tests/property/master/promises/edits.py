@@ -27,7 +27,7 @@ def next_release(file, rng):
 
 def _change_password(file, rng):
     protected = rng.choice(["", "/", "/", "/admin", "/admin"])
-    hosts = rng.choice([HOSTS, HOSTS[:1]])
+    hosts = rng.choice([HOSTS, file.hosts[:1] or HOSTS])
     opens = len(protected) > len(file.protected) > 0 or (bool(file.protected) and not protected)
     return replace(
         file, protected=protected, protected_hosts=hosts, says_false=opens, hosts=file.hosts or HOSTS[:1],
@@ -51,8 +51,8 @@ def _change_web_port(file, _rng):
     return replace(file, web_is_published=not file.web_is_published and not file.protected)
 
 
-def _remove_user(file, _rng):
-    return replace(file, users=("ada",))
+def _remove_user(file, rng):
+    return replace(file, users=("ada",), user_list=rng.choice([file.user_list, "staff"]))
 
 
 def _change_task(file, _rng):

@@ -52,6 +52,8 @@ class File:
     # Whether the owner has written `password: false` for the rest.
     says_false: bool = False
     users: tuple[str, ...] = ("ada", REMOVED_USER)
+    # The name of the secret that lists them.
+    user_list: str = "users"
     has_task: bool = False
 
     def __str__(self):
@@ -98,7 +100,7 @@ class File:
             "name": names.project,
             "services": services,
             "volumes": volumes,
-            "secrets": {"users": {"file": "users"}},
+            "secrets": {self.user_list: {"file": "users"}},
         }
         (folder / "compose.yaml").write_text(json.dumps(document))
 
@@ -121,11 +123,15 @@ class File:
         return {"image": f"db:{self.db_image}", "restart": "always", "volumes": ["rows:/rows"], "ports": ports}
 
     def _sites(self, names):
-        whole = {"password": "users"} if self.protected == "/" else {"password": False} if self.says_false else {}
+        whole = (
+            {"password": self.user_list} if self.protected == "/" else {"password": False} if self.says_false else {}
+        )
         sites = [{"host": list(map(names.host, self.hosts)), "maintenance": "${MAINTENANCE:-false}", **whole}]
         hosts = [names.host(host) for host in self.hosts if host in self.protected_hosts]
         if self.protected == "/admin" and hosts:
-            sites.append({"host": hosts, "path": "/admin", "password": "users", "maintenance": "${MAINTENANCE:-false}"})
+            sites.append(
+                {"host": hosts, "path": "/admin", "password": self.user_list, "maintenance": "${MAINTENANCE:-false}"}
+            )
         return sites
 
     def protects(self, page):

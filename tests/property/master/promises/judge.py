@@ -60,6 +60,12 @@ class Judge:
         for text in await self._world.disagreements(namespace):
             self.violate("packets", operation, text)
 
+    async def check_edit_by_hand(self, operation, outcome, namespace):
+        """What it opens is no side effect."""
+        for role in self._world.view(namespace).workloads:
+            self._known.get(namespace, {}).pop(role, None)
+        await self.check(operation, outcome, namespace)
+
     # --- scope
 
     def check_scope(self, operation, outcome, namespace, named):
@@ -69,8 +75,10 @@ class Judge:
             if changed := [part for part in old if old[part] != new.get(part)]:
                 self.violate("scope", operation, f"{role} has other {changed[0]}")
 
-    def check_tasks_rest(self, operation, namespace):
-        if self._world.view(namespace).running_tasks():
+    def check_tasks_rest(self, operation, outcome, namespace, of_production):
+        """A copy may run tasks of its own, which production does not have."""
+        started = self._world.view(namespace).running_tasks() - View(outcome.states[0], namespace).running_tasks()
+        if started & of_production:
             self.violate("scope", operation, "the copy runs production's tasks")
 
     # --- access

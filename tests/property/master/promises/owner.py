@@ -49,7 +49,10 @@ class Owner:
         self._is_plain, self._safe_rows = False, None
 
     def _edited(self):
-        return self._rng.choices(edits.EDITS, self._edit_weights)[0](self._file, self._rng)
+        file = self._file
+        for edit in self._rng.choices(edits.EDITS, self._edit_weights, k=self._rng.choice([1, 1, 2])):
+            file = edit(file, self._rng)
+        return file
 
     # --- whole applies
 
@@ -187,7 +190,7 @@ class Owner:
         outcome = await self._type(f"up -d {options}", file, project=self._staging, may_be_killed=False)
         original = self._judge.known(self.namespace)
         await self._judge.check(operation, outcome, self._staging, applied=file, original=original)
-        self._judge.check_tasks_rest(operation, self._staging)
+        self._judge.check_tasks_rest(operation, outcome, self._staging, self._view().running_tasks())
         return outcome
 
     async def copy(self):
@@ -197,9 +200,9 @@ class Owner:
             await self._up_copy("a copy's host", f"--https {self._file.entry}={self._world.names.host(STAGING_HOST)}")
 
     async def update_copy(self):
-        """The copy gets an edit first, as is its purpose."""
+        """The copy gets what production has by now, or an edit that it is to try out."""
         if self._world.view(self._staging).workloads:
-            await self._up_copy("an edit of a copy", file=self._edited())
+            await self._up_copy("an edit of a copy", file=self._rng.choice([self._file, self._edited()]))
 
     async def rename_project(self):
         old, new, view = self.namespace, f"{self.namespace}x", self._view()

@@ -52,7 +52,7 @@ class Simulation(Tenants):
         self.api = ManagingConnection(rig)
         # Only Compose's commands must make their writes in operations.
         self.api.executing = 1
-        self.tell = rig.history.tell
+        self.tell, self.folder = rig.history.tell, folder
         self._checkout, self._written = folder / "checkout", None
 
     def view(self, namespace):
@@ -104,7 +104,7 @@ class Simulation(Tenants):
 
     async def namespace_command(self, line):
         async def work():
-            return (await self.terminal.type(f"namespace {line.format(folder=self._folder)}", self.api)).lines
+            return (await self.terminal.type(f"namespace {line}", self.api)).lines
 
         return await self._observed(work())
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Protocol
 
 from kybern.client.objects import ObjectsClient
@@ -34,6 +35,8 @@ class World(Protocol):
     """Each method that returns an outcome does so once the cluster has settled."""
 
     names: Names
+    # For exports.
+    folder: Path
     # For edits by hand.
     api: ObjectsClient
     # The seconds after which a release that is not healthy will not become so.
@@ -61,7 +64,7 @@ class World(Protocol):
         """Restore a namespace from the last `back_up`."""
 
     async def namespace_command(self, line: str) -> Outcome:
-        """Type a verb of `kybern namespace`. `{folder}` in the line stands for a folder of the history's own."""
+        """Type a verb of `kybern namespace`."""
 
     def rows(self, namespace: str) -> set[str] | None:
         """The files in the volume of a namespace's database, if that runs."""

@@ -109,7 +109,12 @@ class File:
         return {
             "image": f"web:{self.web_image}",
             "restart": "always",
-            "environment": ["ADMIN_PASSWORD", "DATABASE_PASSWORD=${DATABASE:-production}", f"PORT={self.listens_on}"],
+            "environment": [
+                "ADMIN_PASSWORD",
+                "DATABASE_PASSWORD=${DATABASE:-production}",
+                f"PORT={self.listens_on}",
+                f"DATABASE_HOST={self.db}",
+            ],
             "expose": [self.listens_on],
             "ports": [f"{names.web_port}:{self.listens_on}"] * self.web_is_published,
             "volumes": ["./app:/app:ro", *["uploads:/uploads"] * self.has_uploads],

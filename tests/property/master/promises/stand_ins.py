@@ -74,7 +74,7 @@ def without_pods_of_run():
         return "", 0
 
     with (
-        mock.patch("kybern.admin.compose.verbs.running.run_once", run_once),
+        mock.patch("kybern.admin.compose.verbs.run_command.run_once", run_once),
         mock.patch("kybern.cli.util.local_streams.local_streams", lambda *_, **__: None),
         mock.patch.object(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None),
     ):

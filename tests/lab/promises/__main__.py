@@ -76,7 +76,7 @@ def main() -> int:
     parser.add_argument("first", type=int)
     parser.add_argument("last", type=int)
     parser.add_argument("--length", type=int, default=5, help="the operations of a history after its first `up`")
-    parser.add_argument("--at-once", type=int, default=6, help="how many histories run side by side")
+    parser.add_argument("--at-once", type=int, default=10, help="how many histories run side by side")
     parser.add_argument("--runtime", default="containerd")
     options = parser.parse_args()
     command, stories = LabCommand(f"p{os.getpid()}"), Path(tempfile.mkdtemp(prefix="kybern-promises-"))

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import shlex
+import shutil
 import sys
 from pathlib import Path
 from typing import NamedTuple
@@ -21,7 +22,9 @@ class Typed(NamedTuple):
 
 class Terminal:
     def __init__(self, lab, home):
-        path = f"{Path(sys.executable).parent}:{ensure_kubectl().parent}"
+        # The system's folders would put this machine's Docker on the PATH. Restores need `setpriv` from there.
+        (home / "setpriv").symlink_to(shutil.which("setpriv") or "/usr/bin/setpriv")
+        path = f"{Path(sys.executable).parent}:{ensure_kubectl().parent}:{home}"
         self._variables = {**environment(lab), "PATH": path, "HOME": str(home), "COLUMNS": "1000"}
 
     async def type(self, line, *, folder=None, variables=None, kill_after=None):

@@ -3,7 +3,7 @@
 import asyncio
 import re
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 from aiohttp import ClientSession
@@ -38,7 +38,6 @@ class Shared:
     session: ClientSession
     terminal: Terminal
     images: Images
-    backup_turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class LabWorld:
@@ -121,9 +120,9 @@ class LabWorld:
 
     async def back_up(self, _namespace):
         """Objects are only backed up with the whole cluster. Another history's volume may fail that command."""
-        async with self._shared.backup_turn:
-            outcome = await self._type("backup run")
-        assert (found := re.search(r"^cluster: backup (\w+) is in", outcome.text, re.MULTILINE)), outcome.text
+        outcome = await self._type("backup run")
+        found = re.search(r"^cluster: backup (\w+) is in", outcome.text, re.MULTILINE)
+        assert found, "the cluster was not backed up"
         self._backup = found[1]
 
     async def backups(self, namespace):
@@ -131,7 +130,10 @@ class LabWorld:
         return re.findall(r'"id": *"(\w+)"', text)
 
     async def restore(self, namespace):
-        return await self._type(f"backup restore --namespace {namespace} --backup {self._backup}")
+        outcome = await self._type(f"backup restore --namespace {namespace} --backup {self._backup}")
+        # A restore that cannot begin would keep every promise.
+        assert outcome.says("Restoring namespace"), "the restore cannot read its backup"
+        return outcome
 
     async def namespace_command(self, line):
         return await self._type(f"namespace {line}")

@@ -156,7 +156,9 @@ class Judge:
 
         Requests wait in vain for a release that `crashes`, but they must not be sent astray.
         """
-        if outcome.says("requests to"):
+        warnings = [line for line in outcome.text.split("\n") if "requests to" in line]
+        # The warning that a service behind a site stops excuses only the requests that are passed on to it.
+        if not all("stops before" in line for line in warnings):
             return
         views = [View(state, namespace) for state in outcome.states]
         for host in (host for host in hosts if views[0].visit(host) == "served"):
@@ -164,7 +166,7 @@ class Judge:
             if not crashes:
                 failures |= outcome.failures.get(host, set())
                 failures |= {"held for ever"} if views[-1].visit(host) == "held" else set()
-            if failures:
+            if failures := failures - ({"bad gateway", "status 502"} if warnings else set()):
                 self.violate("requests", operation, f"a visitor gets: {min(failures)}")
                 return
 

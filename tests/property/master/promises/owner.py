@@ -37,7 +37,9 @@ class Owner:
         values = {"ADMIN_PASSWORD": PASSWORD, "MAINTENANCE": str(self._in_maintenance).lower(), **(variables or {})}
         kill_at = self._rng.randint(1, _LAST_KILL_POINT) if may_be_killed and self._rng.random() < _KILL_ODDS else 0
         project, file = project or self.namespace, file or self._file
-        self._world.tell(f"$ -p {project} {line}    with {file} {variables or ''}")
+        self._world.tell(
+            f"$ -p {project} {line}    with {file} {'in maintenance ' * self._in_maintenance}{variables or ''}"
+        )
         values = {name: value for name, value in values.items() if value}
         return await self._world.compose(project, line, file, values, kill_at)
 

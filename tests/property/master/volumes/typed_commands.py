@@ -12,6 +12,7 @@ from typer.main import get_command
 
 from kybern.admin.compose.cluster.objects import ProjectClient, images_of, replicas_of
 from kybern.admin.compose.cluster.state import read_state
+from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.execute.base import Plan
 from kybern.admin.compose.execute.session import Session
 from kybern.admin.compose.notes import BlockedError, Note
@@ -140,7 +141,7 @@ class Owner:
         try:
             output = SimpleNamespace(line=lines.append, notes=self.notes.extend, progress=lambda *_, **__: None)
             await work(ProjectClient(connection, self.project, self.project), output)
-        except UserError as error:
+        except (UserError, ComposeError) as error:
             self.notes += error.notes if isinstance(error, BlockedError) else ()
             lines.append(f"error: {error}")
         except Killed:

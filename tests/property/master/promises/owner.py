@@ -75,8 +75,9 @@ class Owner:
             self._judge.check_requests(operation, outcome, self.namespace, hosts, crashes=file.crashes)
         if operation != "a release" or outcome.was_killed or outcome.says(ROLLED_BACK):
             self._safe_rows = self._safe_rows if operation in ("an edit", "maintenance") and self._is_plain else None
-        elif worked and not is_refused and self._is_plain and rows and DAMAGE not in rows:
-            self._safe_rows = rows
+        elif worked and not is_refused and self._is_plain:
+            # A release that was fixed forwards works on damaged rows, and those are then the way back.
+            self._safe_rows = rows if rows and DAMAGE not in rows else None
         if outcome.was_killed or operation == "an old checkout":
             self._lose_track()
         elif outcome.has_succeeded and self._view().works():

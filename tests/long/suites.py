@@ -185,6 +185,13 @@ SUITES = (
         purposes=_LAB_WITH_TOOLS,
     ),
     Suite(
+        "promises-lab",
+        "the histories of the suite `promises` as typed commands, with HAProxy, visitors and another tenant's packets",
+        full="python -m tests.lab.promises 0 29",
+        smallest="python -m tests.lab.promises 0 1 --length 2",
+        purposes=_LAB,
+    ),
+    Suite(
         "helm",
         "a chart with a CRD, hooks and a test, and the guide on Helm",
         full="python -m tests.clients tests/clients/helm.sh && pytest tests/lab/guides/helm.py",

@@ -96,7 +96,9 @@ class Administrator:
         """Often the reason is that somebody has deleted a route. Access is compared with that from before."""
         if self._backed_up != self._namespace or not (view := self._view()).workloads:
             return
-        if (routes := view.all("Ingress")) and self._rng.random() < 0.2:
+        # Deleting the route of a longer path would itself open that path, through the route of the whole host.
+        routes = [each for each in view.all("Ingress") if each["spec"]["rules"][0]["http"]["paths"][0]["path"] == "/"]
+        if routes and self._rng.random() < 0.2:
             lost = self._rng.choice(routes)["metadata"]["name"]
             self._world.tell(f"$ kubectl delete ingress {lost}")
             await self._world.api.delete(resources.INGRESSES, lost, self._namespace)

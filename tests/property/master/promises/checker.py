@@ -12,6 +12,7 @@ from typing import NamedTuple
 from tests.property.master.promises.files import DB_PORT, PAGES, PLAIN_PORT, REMOVED_USER
 
 _NGINX = "nginx.ingress.kubernetes.io/"
+_MOVED_PORTS = "kybern.io/moved-ports"
 RESERVED = "kybern.io/reserved-hosts"
 POD_SECURITY = "pod-security.kubernetes.io/enforce"
 
@@ -36,12 +37,17 @@ def is_ready(pod):
     return any(c["type"] == "Ready" and c["status"] == "True" for c in pod.get("status", {}).get("conditions", ()))
 
 
-def _number_of(port, pod_spec):
-    """A Service or a policy may name a container's port. The result is None for a pod that has no such name."""
-    if isinstance(port, int):
-        return port
-    declared = (each for container in pod_spec["containers"] for each in container.get("ports", ()))
-    return next((each["containerPort"] for each in declared if each.get("name") == port), None)
+def _target_port(service, port, pod_spec):
+    """The port of a pod to which a Service's port leads. It is None for a pod that lacks a port of that name."""
+    target = port.get("targetPort") or port["port"]
+    declared = [each for container in pod_spec["containers"] for each in container.get("ports", ())]
+    if isinstance(target, str):
+        return next((each["containerPort"] for each in declared if each.get("name") == target), None)
+    # The annotation has groups such as `8080=3000`. A pod that declares only another port of the group gets that one.
+    numbers = [each["containerPort"] for each in declared]
+    groups = (group.split("=") for group in service["metadata"].get("annotations", {}).get(_MOVED_PORTS, "").split(","))
+    others = [int(word) for group in groups if str(target) in group for word in group]
+    return next((number for number in (target, *others) if number in numbers), target)
 
 
 def _service_port(service, reference):
@@ -153,7 +159,7 @@ class View:
         if (port := _service_port(service, route[1]["port"])) is None:
             return "no such port"
         # As in Kubernetes, a pod that lacks a named port is no endpoint of it.
-        targets = ((_number_of(port.get("targetPort") or port["port"], spec), spec) for spec in specs)
+        targets = ((_target_port(service, port, spec), spec) for spec in specs)
         if not (endpoints := [(number, spec) for number, spec in targets if number]):
             return "held"
         # The proxy tries the next endpoint when one refuses the connection.

@@ -36,6 +36,8 @@ class Judge:
         # By namespace, the rows that its database was last seen to have, and the backup that its owner keeps.
         self._rows = dict[str, set[str]]()
         self.pins = dict[str, str]()
+        # The product shows a note only once.
+        self._knows_way_around = False
 
     def violate(self, promise, operation, text):
         self.violations.append(f"{promise}: after {operation}, {text}")
@@ -54,6 +56,7 @@ class Judge:
         is known of the project that it comes from.
         """
         self.done[operation] += outcome.has_succeeded
+        self._knows_way_around |= outcome.says(_WAY_AROUND)
         view = self._world.view(namespace)
         self._check_access(operation, outcome, view, None if outcome.says(ROLLED_BACK) else applied, original or {})
         await self._check_rows(operation, outcome, view)
@@ -93,7 +96,7 @@ class Judge:
             had_password = {page for each in earlier for page in each.passwords}
             gains = own.difference(*(each.access for each in earlier))
             for gained in sorted(gains, key=lambda each: (each.who != "a stranger", each)):
-                if why := _why_wrong(gained, applied, had_password, outcome):
+                if why := _why_wrong(gained, applied, had_password, outcome, self._knows_way_around):
                     self.violate("access", operation, f"{gained.who} gets {gained.page} of {role}{why}")
                     break
             known[role] = Known(own, frozenset(page for each, page in passwords if each == role))
@@ -171,13 +174,13 @@ class Judge:
                 return
 
 
-def _why_wrong(gained, applied, had_password, outcome):
+def _why_wrong(gained, applied, had_password, outcome, knows_way_around):
     """Empty if the user's own file opens it, and the command has said so."""
     if applied is None or gained.page == "its own login":
         return ", which no file has asked for"
     is_for_users = gained.who == "a removed user" and REMOVED_USER in applied.users
     if gained.page in PAGES and gained.role != "stats" and not is_for_users:
-        if gained.role == applied.entry and applied.protects(gained.page) and not outcome.says(_WAY_AROUND):
+        if gained.role == applied.entry and applied.protects(gained.page) and not knows_way_around:
             return ", which the file protects"
         is_own_port = applied.web_is_published and applied.hosts
         if gained.page in had_password and not applied.says_false and not is_own_port:

@@ -180,10 +180,11 @@ def _why_wrong(gained, applied, had_password, outcome, knows_way_around):
         return ", which no file has asked for"
     is_for_users = gained.who == "a removed user" and REMOVED_USER in applied.users
     if gained.page in PAGES and gained.role != "stats" and not is_for_users:
-        if gained.role == applied.entry and applied.protects(gained.page) and not knows_way_around:
+        is_protected = gained.role == applied.entry and applied.protects(gained.page)
+        if is_protected and not knows_way_around:
             return ", which the file protects"
         is_own_port = applied.web_is_published and applied.hosts
-        if gained.page in had_password and not applied.says_false and not is_own_port:
+        if gained.page in had_password and not (is_protected or applied.says_false or is_own_port):
             return ", whose password nobody has given up"
     is_printed = outcome.says(_OPENED) or not outcome.has_succeeded or is_for_users
     return "" if is_printed or gained.role == "stats" else ", which the command has not said"

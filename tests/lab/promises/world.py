@@ -75,12 +75,12 @@ class LabWorld:
     async def settle(self):
         before, namespaces = self._state, await self._namespaces()
         began = changed = time.monotonic()
-        pods = None
+        readiness = set[tuple[str, bool]]()
         while (now := time.monotonic()) - changed < _QUIET_SECONDS and now - began < _SETTLE_TIMEOUT:
             await asyncio.sleep(2)
             running = await self._read(namespaces, _RUNNING)
-            earlier, pods = pods, {(each["metadata"]["uid"], is_ready(each)) for each in running}
-            changed = changed if pods == earlier and all(map(_is_at_rest, running)) else time.monotonic()
+            earlier, readiness = readiness, {(each["metadata"]["uid"], is_ready(each)) for each in running}
+            changed = changed if readiness == earlier and all(map(_is_at_rest, running)) else time.monotonic()
         namespaces = await self._namespaces()
         volumes = await self.api.documents(PERSISTENT_VOLUMES)
         self._state = [*namespaces, *volumes, *running, *await self._read(namespaces, _OTHERS)]
@@ -118,7 +118,7 @@ class LabWorld:
         outcome.failures = failures
         return outcome
 
-    async def back_up(self, _namespace):
+    async def back_up_project(self, _namespace):
         """Objects are only backed up with the whole cluster. Another history's volume may fail that command."""
         outcome = await self._type("backup run")
         found = re.search(r"^cluster: backup (\w+) is in", outcome.text, re.MULTILINE)
@@ -129,7 +129,7 @@ class LabWorld:
         text = await self._terminal.must(f"kybern backup volume list rows -n {namespace} -o json")
         return re.findall(r'"id": *"(\w+)"', text)
 
-    async def restore(self, namespace):
+    async def restore_project(self, namespace):
         outcome = await self._type(f"backup restore --namespace {namespace} --backup {self._backup}")
         # A restore that cannot begin would keep every promise.
         assert outcome.says("Restoring namespace"), "the restore cannot read its backup"

@@ -89,7 +89,7 @@ class Administrator:
     # --- bringing back what a namespace in use has lost
 
     async def back_up(self):
-        await self._world.back_up(self._namespace)
+        await self._world.back_up_project(self._namespace)
         self._backed_up = self._namespace
 
     async def restore(self):
@@ -102,7 +102,7 @@ class Administrator:
             lost = self._rng.choice(routes)["metadata"]["name"]
             self._world.tell(f"$ kubectl delete ingress {lost}")
             await self._world.api.delete(resources.INGRESSES, lost, self._namespace)
-        await self._judge.check("a restore", await self._world.restore(self._namespace), self._namespace)
+        await self._judge.check("a restore", await self._world.restore_project(self._namespace), self._namespace)
 
     async def export(self):
         if (view := self._view()).workloads:

@@ -85,7 +85,7 @@ class Simulation(Tenants):
             self._written = file
         return await self._observed(work())
 
-    async def back_up(self, namespace):
+    async def back_up_project(self, namespace):
         if (view := self.view(namespace)).get("PersistentVolumeClaim", "rows") and view.works():
             await self.terminal.volume_command("backup", backup_volume.run_backup, ["rows"], namespace=namespace)
         await self.save_state()
@@ -94,7 +94,7 @@ class Simulation(Tenants):
         self.namespace = namespace
         return [backup.id for backup, files in self._backups() if files and backup.claim == "rows"]
 
-    async def restore(self, namespace):
+    async def restore_project(self, namespace):
         async def work(client, output):
             choice = Choice(namespace, namespace, "", foreign=False)
             await restoring.restore(client.api, self.source(), choice, output.line)

@@ -54,14 +54,14 @@ class World(Protocol):
     async def compose(self, project: str, line: str, file: File, variables: Mapping[str, str], kill_at: int) -> Outcome:
         """Type a verb of `kybern compose` in a checkout with this file. Unless `kill_at` is 0, kill it that far in."""
 
-    async def back_up(self, namespace: str) -> None:
+    async def back_up_project(self, namespace: str) -> None:
         """Back up a namespace's objects and rows."""
 
     async def backups(self, namespace: str) -> list[str]:
         """The ids of the backups of the rows."""
 
-    async def restore(self, namespace: str) -> Outcome:
-        """Restore a namespace from the last `back_up`."""
+    async def restore_project(self, namespace: str) -> Outcome:
+        """Restore a namespace from the last `back_up_project`."""
 
     async def namespace_command(self, line: str) -> Outcome:
         """Type a verb of `kybern namespace`."""

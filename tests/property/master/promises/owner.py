@@ -157,7 +157,8 @@ class Owner:
 
     async def take_down(self):
         outcome = await self._type("--profile tools down")
-        if outcome.says("namespace/") and outcome.has_succeeded:
+        is_empty = not self._view().all("Deployment", "StatefulSet", "PersistentVolumeClaim", "Secret")
+        if (outcome.says("namespace/") and outcome.has_succeeded) or (outcome.was_killed and is_empty):
             # A project without data has ended, and the next one has nothing to do with it.
             self._judge.forget(self.namespace)
         await self._check("down", outcome)

@@ -43,6 +43,7 @@ jobs:
           - isolation
           - endurance
           - kubectl
+          - promises-lab
           - helm
           - login
           - alerts

@@ -22,8 +22,9 @@ class Typed(NamedTuple):
 
 class Terminal:
     def __init__(self, lab, home):
-        # The system's folders would put this machine's Docker on the PATH. Restores need `setpriv` from there.
-        (home / "setpriv").symlink_to(shutil.which("setpriv") or "/usr/bin/setpriv")
+        # The system's folders would put this machine's Docker on the PATH. Restic is started through these two.
+        for program in ("setpriv", "choom"):
+            (home / program).symlink_to(shutil.which(program) or f"/usr/bin/{program}")
         path = f"{Path(sys.executable).parent}:{ensure_kubectl().parent}:{home}"
         self._variables = {**environment(lab), "PATH": path, "HOME": str(home), "COLUMNS": "1000"}
 

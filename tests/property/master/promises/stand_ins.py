@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import hashlib
 from datetime import timedelta
 from types import SimpleNamespace
 from unittest import mock
@@ -11,11 +12,14 @@ import msgspec
 from kybern.api import resources
 from kybern.api.defaults import apply_defaults
 from kybern.api.errors import StatusError, not_found
+from kybern.api.helpers.backups import volume_files
 from kybern.api.managed_fields import apply, track_update
 from kybern.api.schema import load
 from kybern.clock import rfc3339
+from master.rest.volume_files import locate
 from tests.property.master.promises.world import DAMAGE
 from tests.property.master.volumes.agent import Agent
+from tests.property.master.volumes.edges import names_in
 from tests.property.master.volumes.typed_commands import Connection
 
 # The kinds for which it matters who has written a field.
@@ -87,7 +91,13 @@ class ManagingConnection(Connection):
     async def ask(self, method, path, query, *arguments, **options):
         if path == "/version":
             return b'{"gitVersion": "v1.37.0+kybern.0.6.0"}'
-        return await super().ask(method, path, query, *arguments, **options)
+        answer = await super().ask(method, path, query, *arguments, **options)
+        if path != volume_files.FILES_PATH or volume_files.FINGERPRINT not in query:
+            return answer
+        # Rows are only ever added, so their names show each change. A node would judge by the files' real times.
+        node, directory = await locate(self._store, query["namespace"], query["claim"])
+        names = names_in(self._rig.machines[node.name].path(directory.path))
+        return msgspec.json.encode({volume_files.FINGERPRINT: hashlib.sha256(str(names).encode()).hexdigest()})
 
     async def _patch(self, resource, namespace, name, patch, query):
         old = self._store.read(resource, name, namespace)

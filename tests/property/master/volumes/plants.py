@@ -106,7 +106,8 @@ PLANTS = {
     ),
     "slow-update-cancels-the-next-backup": Plant(
         "kybern.admin.compose.plan.rollback_point:before_update",
-        "set(kept) if goal.scope.idle and update.follows_run else set()", "set(kept)", LEAVING, "update without a backup",
+        "set(kept) if goal.scope.idle and update.follows_run else set()", "set(kept)",
+        LEAVING, "update without a backup",
     ),
     "move-in-again-uses-stale-data": Plant(
         "kybern.admin.compose.verbs.move_out_command:_mark",

@@ -12,12 +12,11 @@ from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from tests.property.master.promises.checker import POD_SECURITY, RESERVED
 from tests.property.master.promises.files import HOSTS, REMOVED_USER
-from tests.property.master.promises.judge import PIN, Known
+from tests.property.master.promises.judge import BY_HAND, PIN, Known
 
-_USERS = "by-hand"
 _ASKS_FOR_PASSWORD = {
     "nginx.ingress.kubernetes.io/auth-type": "basic",
-    "nginx.ingress.kubernetes.io/auth-secret": _USERS,
+    "nginx.ingress.kubernetes.io/auth-secret": BY_HAND,
 }
 # `files.PASSWORD`, as `htpasswd -s` writes it.
 _HASH = "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ="
@@ -59,8 +58,8 @@ class Administrator:
         plain = [each for each in view.all("Ingress") if "auth-type" not in str(each["metadata"]["annotations"])]
         if not plain:
             return
-        if view.get("Secret", _USERS) is None:
-            secret = {"metadata": {"name": _USERS}, **_list_of("ada", REMOVED_USER)}
+        if view.get("Secret", BY_HAND) is None:
+            secret = {"metadata": {"name": BY_HAND}, **_list_of("ada", REMOVED_USER)}
             await api.create(resources.SECRETS, secret, self._namespace)
         for ingress in plain:
             patch = {"metadata": {"annotations": _ASKS_FOR_PASSWORD}}
@@ -68,8 +67,8 @@ class Administrator:
         await self._check_edit("a password by hand")
 
     async def remove_user(self):
-        if self._view().get("Secret", _USERS):
-            await self._world.api.patch(resources.SECRETS, _USERS, _list_of("ada"), self._namespace)
+        if self._view().get("Secret", BY_HAND):
+            await self._world.api.patch(resources.SECRETS, BY_HAND, _list_of("ada"), self._namespace)
             await self._check_edit("a user's removal by hand")
 
     async def reserve_hosts(self):

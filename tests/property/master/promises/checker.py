@@ -195,8 +195,11 @@ class View:
                 continue
             if not (users := annotations.get(f"{_NGINX}auth-secret")):
                 yield host, Access("a stranger", role, page)
-            elif f"{REMOVED_USER}:" in self._secret(users, "auth"):
+            elif self.lists_removed_user(users):
                 yield host, Access("a removed user", role, page)
+
+    def lists_removed_user(self, secret):
+        return f"{REMOVED_USER}:" in self._secret(secret, "auth")
 
     def passwords(self):
         """The roles and pages that ask for a password on some host."""

@@ -2,6 +2,7 @@
 
 import re
 from collections import Counter
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from tests.property.master.promises.checker import Access, View
@@ -12,6 +13,9 @@ PIN = "backup.kybern.io/keep"
 # What the product prints when it refuses, rolls back by itself, opens something, and warns of a second way to a page.
 REFUSED, ROLLED_BACK = "nothing was changed", "back at the previous"
 _OPENED, _WAY_AROUND = "is now open to", "leads to the same pages"
+_MAINTENANCE_ENDS = "without its maintenance page"
+# The Secret with the users that an administrator has added to a site.
+BY_HAND = "by-hand"
 
 
 class EndOfHistoryError(Exception):
@@ -94,7 +98,10 @@ class Judge:
             # A copy may be as open as its original, and may stay as open as it was.
             earlier = [each[role] for each in (known, original) if role in each] or [Known(own)]
             had_password = {page for each in earlier for page in each.passwords}
-            gains = own.difference(*(each.access for each in earlier))
+            gains: Iterable[Access] = own.difference(*(each.access for each in earlier))
+            if applied is not None and outcome.says(_MAINTENANCE_ENDS) and view.lists_removed_user(BY_HAND):
+                # The administrator's own list has that user, and only the maintenance page has hidden that.
+                gains = {each for each in gains if each.who != "a removed user"}
             for gained in sorted(gains, key=lambda each: (each.who != "a stranger", each)):
                 if why := _why_wrong(gained, applied, had_password, outcome, self._knows_way_around):
                     self.violate("access", operation, f"{gained.who} gets {gained.page} of {role}{why}")

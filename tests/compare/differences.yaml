@@ -12,7 +12,7 @@
 
 - subject: Protocol
   kybern: HTTP/1.1 only. Requests may be Protobuf; objects come back as JSON or YAML.
-  reason: Every client falls back to these.
+  reason: Every client falls back to these. In place of HTTP/2's pings, nodes [end the connections to a lost master](clients.md#when-a-master-is-down).
 
 - subject: Alpha and beta APIs
   kybern: Not served, except PodGroups and `metrics.k8s.io`.

@@ -7,13 +7,15 @@ import pytest
 
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.convert.https.ingresses import routes_in
-from kybern.api.resources import ENDPOINT_SLICES, INGRESSES, PODS
+from kybern.admin.compose.verbs.up import Applier
+from kybern.api.resources import DEPLOYMENTS, ENDPOINT_SLICES, INGRESSES, PODS
 from kybern.errors import UserError
 from master.controllers.network.endpoints import pod_endpoints
 from tests.integration.control.compose_shop import open_shop, up_options
 from tests.waiting import eventually_async
 
 SITE = json.dumps({"https": "a.test"})
+CURED = "deploy: {update_config: {order: start-first}}, healthcheck: {test: 'true'}, pre_stop: [{command: sleep 2}]"
 
 
 def is_served(shop):
@@ -97,7 +99,47 @@ async def test_a_host_passes_to_a_new_service_once_that_is_ready(tmp_path, monke
         assert backends(shop) == [("front", 80)]
 
 
-async def test_a_service_that_must_end_before_its_successor_starts_gets_a_warning(tmp_path, monkeypatch):
+async def test_a_renamed_service_serves_until_its_successor_is_ready(tmp_path, monkeypatch):
     async with serving_shop(tmp_path, monkeypatch) as shop:
+        outages = note_outages(shop, monkeypatch)
         await shop.apply(f"expose: [8080], x-kybern: {SITE}", options=up_options(prune=True), name="app")
+        assert outages == []
+        assert backends(shop) == [("app", 8080)]
+        assert not shop.has(DEPLOYMENTS, "web")
+
+
+async def test_a_service_that_must_end_before_its_successor_starts_gets_a_warning(tmp_path, monkeypatch):
+    service = f"expose: [8080], deploy: {{update_config: {{order: stop-first}}}}, x-kybern: {SITE}"
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply(service, name="web")
+        await shop.apply(service, options=up_options(prune=True), name="app")
         assert "requests to a.test fail from when web stops until app has taken over" in shop.said
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "warning"),
+    [
+        ("volumes: [/data]", "volumes: [/data]", "stops before its successor starts, so requests to a.test"),
+        ("volumes: [/data]", f"volumes: [/data], {CURED}", "stops before its successor starts this once"),
+        ("", "", "fail none if it has a `healthcheck` and `pre_stop: [{command: sleep 2}]`"),
+        (CURED, CURED, ""),
+    ],
+    ids=["a volume", "the cure arrives", "no volume", "cured"],
+)
+async def test_an_update_behind_a_web_server_names_its_gap(tmp_path, monkeypatch, before, after, warning):
+    front = f"  front: {{image: b, expose: [80], depends_on: [app], x-kybern: {SITE}}}"
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply(f"expose: [8080], {before}", front, name="app")
+        await shop.apply(f"expose: [8080], command: [newer], {after}", front, name="app")
+        assert warning in shop.said
+        assert ("requests to a.test" in shop.said) == bool(warning)
+
+
+async def test_a_rollback_that_changes_nothing_says_so(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply("expose: [5432]")
+        await shop.apply("expose: [5432], command: [newer]")
+        await shop.roll_back()
+        assert "Nothing is rolled back" not in shop.said
+        await Applier(shop.client, up_options(to=1), shop).roll_back()
+        assert "Nothing is rolled back" in shop.said

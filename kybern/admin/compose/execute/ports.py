@@ -1,13 +1,15 @@
-"""The operation that keeps a service's old ports routable while its routes and pods change."""
+"""The operations that keep a site answering while its routes and pods change."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 import msgspec
 
 from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.convert.service.behind_ingress import DRAIN_SECONDS
 from kybern.admin.compose.convert.service.networks import service_port
 from kybern.admin.compose.execute.base import Context, Effect, Operation
 from kybern.admin.reporting import warning
@@ -70,3 +72,16 @@ class BridgePorts(Operation):
         return [
             port for each in msgspec.convert(documents, list[EndpointSlice]) if each.endpoints for port in each.ports
         ]
+
+
+@dataclass(frozen=True)
+class AwaitProxies(Operation):
+    """Gives the nodes' proxies as long to follow a change as an ending pod gives them. They report no progress."""
+
+    effect = Effect.WAIT
+
+    def describe(self) -> str:
+        return f"the Ingress proxies would get {DRAIN_SECONDS} s to follow"
+
+    async def run(self, _context: Context) -> None:
+        await asyncio.sleep(DRAIN_SECONDS)

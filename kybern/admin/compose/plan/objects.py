@@ -22,6 +22,7 @@ from kybern.admin.compose.convert.conversion import COMPLETED, HEALTHY
 from kybern.admin.compose.execute.base import Operation, Tell
 from kybern.admin.compose.execute.objects import Apply, AwaitGone, Delete, Mark
 from kybern.admin.compose.execute.pods import AwaitHealthy, ReleaseStuckPods, Start
+from kybern.admin.compose.execute.ports import AwaitProxies
 from kybern.admin.compose.images import pinning
 from kybern.admin.compose.observe import added_by_hand
 from kybern.admin.compose.observe.dry_runs import Action, Step
@@ -52,7 +53,7 @@ def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry
     first = [name for name in removals.outdated if _goes_first(name, goal.state)]
     ending = {name for kind, name in (*first, *demands.stop_first) if kind in WORKLOADS}
     switch = routes.plan_switch(goal, demands.changed_workloads, ending)
-    first = [name for name in first if name not in switch.deferred]
+    first = [name for name in first if name not in switch.deferred | switch.outlasting]
     for text in (*switch.warnings, *routes.foresee_gaps(goal.converted, goal.state, demands.changed_workloads)):
         yield Tell("", warning(text))
     for gain in demands.gains:
@@ -75,17 +76,30 @@ def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry
             yield from _apply(document, goal, demands, "supporting" if name[0] in _SUPPORTING else "")
     # Old policies go only after the new ones have come, because a pod that no policy selects is open.
     yield from _remove({name: _OUTDATED for name in removals.outdated if name[0] == POLICY})
+    if switch.passes_at_once:
+        yield AwaitProxies("a host has passed to another service")
     of_workloads = list(_workloads(goal, demands, previous))
     yield from _summed_up(of_workloads) if goal.options.policy.is_brief else of_workloads
-    if switch.awaited:
-        yield AwaitHealthy("a site is to lead there", switch.awaited, before="its site changes")
-    for name, document in shared.items():
-        yield from _apply(document, goal, demands) if name in switch.deferred else ()
+    deferred = [document for name, document in shared.items() if name in switch.deferred]
+    yield from _pass_hosts_on(switch, deferred, goal, demands)
     last = sorted(removals.outdated, key=lambda name: width(goal.state.owned[name]), reverse=True)
     yield from _remove({name: _OUTDATED for name in last if name[0] != POLICY and name not in first})
     if removals.orphans:
         names = ", ".join(map(format_name, removals.orphans))
         yield Tell("", f"No longer in the file, and still there: {names}. --remove-orphans removes them.")
+
+
+def _pass_hosts_on(
+    switch: routes.Switch, ingresses: Sequence[Document], goal: Goal, demands: Demands
+) -> Iterator[Operation]:
+    if not switch.awaited:
+        return
+    yield AwaitHealthy("a site is to lead there", switch.awaited, before="its site changes")
+    yield AwaitProxies("they must know the new pods first")
+    for ingress in ingresses:
+        yield from _apply(ingress, goal, demands)
+    if switch.outlasting:
+        yield AwaitProxies("the host's old service ends")
 
 
 def last_wait(goal: Goal, demands: Demands, *, may_go_back: bool = False) -> AwaitHealthy:

@@ -109,6 +109,11 @@ def plan_rollback(
     stays = state.history.current.has(target.revision)
     final = operations.history if stays else returning.after(operations.history)
     operations.add(*change_objects(goal, seen, demands, final.previous))
+    if not options.restore and not goal.removals.outdated and not any(each.changes for each in demands.steps.values()):
+        operations.tell(
+            "Nothing is rolled back, because that apply is what runs. For an earlier one, add --to with its number "
+            "from `kybern compose history`."
+        )
     operations.store("the services have them now", record)
     if options.wait:
         # It keeps the lock, because it has yet to record where the project is.

@@ -4,7 +4,7 @@ An update must fail no request to a site, or say so beforehand. The Ingress prox
 service are replaced, which leaves three cases to the plan:
 
 - A host passes to a service that is not ready yet. Its Ingresses stay as they are until that service is healthy.
-  Otherwise visitors would get 503 while it starts, and for good if it crashes.
+  Otherwise visitors would get 503 while it starts, and for good if it crashes. The old service ends after that.
 - A release listens on another port. Old and new pods run side by side, so no moment is right for changing the route.
   Their Service gets `MOVED_PORTS` first, which gives each pod its requests on its own port.
 - Nothing can answer for a while, because the old service must end first, or because the site passes its requests on
@@ -29,6 +29,9 @@ from kybern.admin.compose.ownership import Document
 from kybern.admin.writers import is_stopped
 from kybern.api.helpers.docker_network import MOVED_PORTS, moved_ports
 
+# The nodes need a moment to stop sending connections to a pod that ends, and it must not close its port before then.
+_PAUSE = "pre_stop: [{command: sleep 2}]"
+
 
 @dataclass
 class Switch:
@@ -37,6 +40,10 @@ class Switch:
     # The Ingresses that are neither applied nor removed until the `awaited` workloads are healthy.
     deferred: set[ObjectName] = field(default_factory=set)
     awaited: list[ObjectName] = field(default_factory=list)
+    # The workloads and Services that are removed only after their hosts have passed to others.
+    outlasting: set[ObjectName] = field(default_factory=set)
+    # Whether a host passes at once to a service that runs already.
+    passes_at_once: bool = False
     # These come before any change of a Service or an Ingress.
     bridges: list[BridgePorts] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -51,28 +58,38 @@ def plan_switch(goal: Goal, changed: Collection[str], ending: Collection[str]) -
     staying = {name: each for name, each in state.owned.items() if name not in goal.removals.outdated}
     new = routes_in((staying | {name_of(each): each for each in goal.converted.shared}).values())
     moves, waiting_hosts = defaultdict[str, set[tuple[int, int]]](set), set[str]()
-    for before, after in _successions(old, new):
+    for before, after in _successions(old, new) if ending or set(old) != set(new) else ():
+        if before.service in running and after.service in ending and after.service not in wanted:
+            text = f"requests to {before.place} fail once {after.service} is removed. An `up` of that service ends this"
+            switch.warnings.append(text)
         if before.service not in running or after.service not in wanted:
             continue
-        is_ready = after.service in running and after.service not in changed and not pending(running[after.service])
         if before.service == after.service:
             moves[before.service].update([(before.port, after.port)] if before.port != after.port else ())
-        elif before.service in ending:
+            continue
+        successor = running.get(after.service)
+        if before.service in ending and not _may_overlap(running[before.service]):
             switch.warnings.append(
                 f"requests to {before.place} fail from when {before.service} stops until {after.service} has taken "
-                f"over. To avoid that, first apply a file that has both services, or set the site's `maintenance`"
+                f"over. To avoid that, set the site's `maintenance` first"
             )
-        elif not is_ready:
+            continue
+        switch.outlasting.update(_own_objects(before.service, state) if before.service in ending else ())
+        if successor and after.service not in ending and not pending(successor) and after.port in _ports(successor):
+            # Its present pods serve, and the proxy holds the requests if they are replaced afterwards.
+            switch.passes_at_once = True
+        else:
             waiting_hosts.add(before.place.host)
-            switch.awaited.append(wanted[after.service])
+            needed = _needed_by({after.service: ""}, goal.converted)
+            switch.awaited += (wanted[name] for name in needed if name == after.service or name in changed)
     # All routes of such a host wait. If only a restricted one did, a wider one might get its requests meanwhile.
     switch.deferred = {("Ingress", each.name) for each in (*old, *new) if each.place.host in waiting_hosts}
-    for service in sorted(running.keys() - set(ending)):
+    for service in sorted(running.keys() - set(ending).difference(name for _, name in switch.outlasting)):
         kept = {each.port for each in old if each.service == service and each.place.host in waiting_hosts}
         if (kept or moves[service]) and (stored := state.owned.get(("Service", service))):
             groups = _port_groups(stored, moves[service], is_rolling_out=bool(pending(running[service])))
             ports = sorted(kept.union(*moves[service]))
-            needs_mapping = not _declared_ports(running[service]).issuperset(ports)
+            needs_mapping = not _ports(running[service]).issuperset(ports)
             switch.bridges.append(BridgePorts("its routes follow its pods", service, ports, groups, needs_mapping))
     switch.awaited, switch.warnings = list(dict.fromkeys(switch.awaited)), list(dict.fromkeys(switch.warnings))
     return switch
@@ -80,8 +97,6 @@ def plan_switch(goal: Goal, changed: Collection[str], ending: Collection[str]) -
 
 def _successions(old: Sequence[StoredRoute], new: Sequence[StoredRoute]) -> Iterator[tuple[StoredRoute, StoredRoute]]:
     """Yield the old and the new route of each place at which visitors reach a service, both before and after."""
-    if set(old) == set(new):
-        return
     for place in dict.fromkeys(each.place for each in (*old, *new)):
         before, after = route_for(place, old), route_for(place, new)
         if before and after and before.leads_to_pods and after.leads_to_pods:
@@ -98,40 +113,77 @@ def _port_groups(service: Document, moves: Iterable[tuple[int, int]], *, is_roll
     return groups
 
 
+def _may_overlap(workload: Document) -> bool:
+    """Whether a workload has nothing that a successor could need, neither a claim nor a port or folder of its node."""
+    spec, pod = workload["spec"], workload["spec"]["template"]["spec"]
+    has_data = any("persistentVolumeClaim" in each or "hostPath" in each for each in pod.get("volumes", ()))
+    has_ports = pod.get("hostNetwork") or any("hostPort" in each for each in _port_entries(workload))
+    is_rolling = workload["kind"] == "Deployment" and spec.get("strategy", {}).get("type") != "Recreate"
+    return is_rolling and not has_data and not has_ports
+
+
+def _own_objects(service: str, state: State) -> Iterator[ObjectName]:
+    """Yield a service's workload, and the Service of its name. Its published ports may be needed by another."""
+    yield from (name for name in state.owned if name[1] == service and name[0] in ("Deployment", "Service"))
+
+
+def _needed_by(hosts: Mapping[str, str], converted: ConvertedProject) -> dict[str, str]:
+    """Return these services with all that they depend on, each with a host that needs it."""
+    needed = dict(hosts)
+    # Dependents come after their dependencies, so one pass from the end finds all.
+    for workload in reversed(converted.workloads):
+        if (name := name_of(workload.document)[1]) in needed:
+            needed = dict.fromkeys(workload.after, needed[name]) | needed
+    return needed
+
+
 def foresee_gaps(converted: ConvertedProject, state: State, changed: Collection[str]) -> Iterator[str]:
-    """Yield a warning for each `changed` workload that a site depends on, and that has no pod for a while."""
+    """Yield a warning for each `changed` workload that a site depends on, and that does not answer all the time."""
     running = _running(state)
+    served = {each.place.host: each.service for each in routes_in(state.owned.values()) if each.service in running}
     hosts = {
         route.service: route.place.host
         for route in routes_in(converted.shared)
-        if ("Ingress", route.name) in state.owned and route.service in running and route.leads_to_pods
+        if route.place.host in served and route.leads_to_pods
     }
-    # Dependents come after their dependencies, so one pass from the end finds all that a site needs.
-    needed_by = dict(hosts)
-    for workload in reversed(converted.workloads):
-        if (name := name_of(workload.document)[1]) not in needed_by:
+    needed = _needed_by(hosts, converted)
+    for new in (each.document for each in converted.workloads):
+        name = name_of(new)[1]
+        if name in hosts or name not in needed or name not in changed or name not in running:
             continue
-        needed_by = dict.fromkeys(workload.after, needed_by[name]) | needed_by
-        is_replaced = name in changed and name in running and name not in hosts
-        if is_replaced and _stops_first(workload.document, running[name], state):
-            yield (
-                f"{name} stops before its successor starts, so requests to {needed_by[name]} that need it fail "
-                "meanwhile. If two containers can share its files, as with uploads but no database, add "
-                "`deploy: {update_config: {order: start-first}}`. Otherwise set the site's `maintenance` first"
-            )
+        present = keeping.last_applied(state, running[name])
+        is_replaced = new["kind"] != present["kind"] or new["spec"]["template"] != present["spec"]["template"]
+        # A service that has had the host until now keeps it while it is replaced, so the proxy holds its requests.
+        if is_replaced and (text := _gap_of(new, present, is_held=name in served.values())):
+            yield f"{name} {text.replace('{}', f'requests to {needed[name]} that need it')}"
+
+
+def _gap_of(new: Document, present: Document, *, is_held: bool) -> str:
+    """Return why an update fails the requests that another service passes on, and the cure. `{}` stands for those."""
+    is_single = new["kind"] == "StatefulSet" and new["spec"]["replicas"] == 1
+    if not is_held and (is_single or new["spec"].get("strategy", {}).get("type") == "Recreate"):
+        return (
+            "stops before its successor starts, so {} fail meanwhile. If two containers can share its files, as with "
+            f"uploads but no database, give it `order: start-first`, a `healthcheck` and `{_PAUSE}`. Otherwise set the "
+            "site's `maintenance` first"
+        )
+    if not is_held and new["kind"] != present["kind"]:
+        return "stops before its successor starts this once, so {} fail meanwhile. Set the site's `maintenance` first"
+    has_check = any("readinessProbe" in each for each in containers_of(new))
+    has_pause = is_held or any("preStop" in each.get("lifecycle", ()) for each in containers_of(present))
+    cures = ["a `healthcheck`"] * (not has_check) + [f"`{_PAUSE}`"] * (not has_pause)
+    if cures and _ports(new):
+        return f"is replaced, and a few {{}} may fail. Later updates fail none if it has {' and '.join(cures)}"
+    return ""
 
 
 def _running(state: State) -> Mapping[str, Document]:
     return {name_of(each)[1]: each for each in state.workloads if not is_stopped(each)}
 
 
-def _declared_ports(workload: Document) -> set[int]:
-    return {port["containerPort"] for container in containers_of(workload) for port in container.get("ports", ())}
+def _port_entries(workload: Document) -> list[Document]:
+    return [port for container in containers_of(workload) for port in container.get("ports", ())]
 
 
-def _stops_first(new: Document, present: Document, state: State) -> bool:
-    """Whether an update leaves a service without any pod for a while."""
-    if new["spec"]["template"] == keeping.last_applied(state, present)["spec"]["template"]:
-        return False
-    is_single = new["kind"] == "StatefulSet" and new["spec"]["replicas"] == 1
-    return bool(is_single or new["spec"].get("strategy", {}).get("type") == "Recreate")
+def _ports(workload: Document) -> set[int]:
+    return {port["containerPort"] for port in _port_entries(workload)}

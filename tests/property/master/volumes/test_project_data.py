@@ -40,7 +40,7 @@ class Project:
             ask = api.ask
 
             async def noting(method, path, query, *more, **keywords):
-                self.requests.append((method, path, query))
+                self.requests.append((method, path, more))
                 return await ask(method, path, query, *more, **keywords)
 
             api.ask = noting
@@ -138,8 +138,8 @@ def test_a_timeout_of_zero_does_not_make_the_api_forget_a_pod_that_may_still_wri
                 await lifecycle.down(scope, volumes=False, orphans=False, grace=grace)
 
         await project.type(verb, work)
-        deletions = [query for method, path, query in project.requests if method == "DELETE" and "/pods/" in path]
-        assert {query["gracePeriodSeconds"] for query in deletions} == {sent}
+        deletions = [rest[0] for method, path, rest in project.requests if method == "DELETE" and "/pods/" in path]
+        assert {str(json.loads(body)["gracePeriodSeconds"]) for body in deletions} == {sent}
         assert list(project.running()) == (["mail:1"] if verb == "down db" else [])
         assert project.claims().keys() == project.volumes.keys()
 

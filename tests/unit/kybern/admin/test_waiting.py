@@ -18,6 +18,7 @@ from tests.virtual_time import virtual
 SLEEPS = {
     "backups/restoring/creating.py": "a number of rounds over many objects, however long each takes",
     "compose/cluster/lock.py": "renews a lease",
+    "compose/execute/ports.py": "nothing shows whether the proxies have loaded a route",
     "host/systemd.py": "waits for a process in blocking code",
     "keys/replacing_cas.py": "nothing shows whether pods have read their files",
     "store/scratch_store.py": "waits for a process in blocking code",

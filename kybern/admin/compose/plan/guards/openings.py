@@ -97,7 +97,10 @@ def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]
     present = {**_routes_in(state.last_manifests if state.history.unfinished else {}), **_present(state)}
     binding = {**_routes_in(state.last_manifests), **present}
     revision, notes = restrictions.kept_in(_keep_sites_of_others(revision, state), state, binding)
-    revision, closed = _keep_maintenance(revision, [each for each in present.values() if each["kind"] == "Ingress"])
+    # An apply that was cut off has not ended the maintenance of a site that it has yet to create.
+    last_good = state.history.previous.revision if state.history.unfinished else None
+    routes = [*present.values(), *(e for e in (last_good.shared if last_good else ()) if name_of(e) not in state.owned)]
+    revision, closed = _keep_maintenance(revision, [each for each in routes if each["kind"] == "Ingress"])
     revision, with_secrets = lacked_secrets.add_to(revision, present)
     notes += (*closed, *with_secrets)
     gains = _gains_of(revision, present)

@@ -33,6 +33,16 @@ before-0.6:
     do: apply the earlier file instead
     else: they [stay closed](compose-networks.md#restrictions-stay-until-you-remove-them)
     ask: [compose]
+  - id: compose-host-waits-for-its-service
+    if: a script in which `compose up -d` gives a host to a service that takes minutes to become healthy
+    do: allow for that time, and add `--wait-timeout` if it is more than 300 s
+    else: the command [waits for that service](compose-updates.md#updates-without-a-failed-request), and may fail
+    ask: [compose]
+  - id: compose-port-replaces-restricted-site
+    if: a Compose file that is to lose a site with restrictions, and to publish a new port of the same service
+    do: make the two changes one after the other
+    else: the apply [stops](compose-networks.md#restrictions-stay-until-you-remove-them)
+    ask: [compose]
   - id: compose-variables-after-down
     if: a script that brings a project up after `down`, or copies it, without a variable that its services last had
     do: set that variable, be it to nothing

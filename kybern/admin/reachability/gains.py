@@ -7,8 +7,8 @@ password is. The rules for rivals lean towards finding a gain, because a missed 
 - A URL that has led to the workload is its own rival. One host of a service may be public and another protected, since
   the program can tell them apart.
 - A new URL has as rivals the same path on the workload's other hosts, and all URLs that have led to the same page.
-- A workload that gets its first site while the sites of another end may be that one's new name, or a proxy in front of
-  it. So it owes their restrictions, as does a rule that takes a part of a host from another workload.
+- A workload that gets its first site or is new while the sites of another end may be that one's new name, or a proxy
+  in front of it. So it owes their restrictions, as does a rule that takes a part of a host from another workload.
 - Apart from that, nobody gains anything at a new workload, because nobody has been kept from it yet.
 """
 
@@ -35,6 +35,8 @@ class Comparison:
     outdone: Sequence[Way]
     # Whether it leads to a page or a port of the workload to which nothing has led.
     is_first: bool
+    # Whether such a way takes the place of another of its kind that ends, and that has admitted all of its clients.
+    is_moved: bool = False
 
     @property
     def is_gain(self) -> bool:
@@ -75,6 +77,13 @@ def find_gains(
     return list(gains.values())
 
 
+def first_ways(objects: Iterable[_Document]) -> list[Comparison]:
+    """Return the sites and published ports of all workloads, as the gains of a namespace that has had none."""
+    objects = list(objects)
+    gains = find_gains((each for each in objects if each["kind"] not in ("Ingress", "Service")), objects)
+    return [each for each in gains if each.way.address]
+
+
 def compare(
     before: Iterable[_Document], after: Iterable[_Document], renamed: Mapping[str, str]
 ) -> Iterator[Comparison]:
@@ -85,17 +94,18 @@ def compare(
     by_address = defaultdict[object, list[Way]](list)
     for way in (way for ways in earlier.values() for way in ways if way.address):
         by_address[way.url or way.address].append(way)
-    served = {way.url for ways in later.values() for way in ways}
+    served = {way.url or way.address for ways in later.values() for way in ways}
     # The workloads whose sites have all ended. A workload that gets its first site may be one of them, or their proxy.
     ended = [name for name, ways in earlier.items() if _sites(ways) and not _sites(later.get(renamed.get(name, name)))]
     for name, ways in later.items():
         predecessors = old.predecessors_of(new.workloads[name], renamed)
         known = [way for predecessor in predecessors for way in earlier[predecessor]]
         replaced: list[Way] = []
-        if _sites(ways) and not _sites(known):
+        if not _sites(known) and (_sites(ways) or not predecessors):
             taken = {each.workload for way in _sites(ways) for each in by_address[way.url]}.intersection(ended)
             gone = [each for each in ended if renamed.get(each, each) not in later]
             replaced = [way for other in sorted(taken) or gone for way in _sites(earlier[other])]
+        ending = [way for way in known if way.address and (way.url or way.address) not in served]
         site_ports = _site_ports(known, ways)
         for way in ways:
             at_address = by_address[way.url or way.address]
@@ -104,12 +114,15 @@ def compare(
             # An address that passes from one workload to another, as from a proxy to its backend, is not new.
             is_passed_on = any(each.address == way.address or not way.begins_its_rule for each in at_address)
             is_first = not all(own) if own else not is_passed_on
-            owed = _rivals_of(way, replaced, ()) if way.url else [] if own or not predecessors else [at_address]
+            owed = _rivals_of(way, replaced, {each.target for each in replaced}) if way.address else []
+            owed += [at_address] if way.url is None and predecessors and not own else []
             if way.url and way.begins_its_rule and not same_url:
                 owed.append([each for each in at_address if each.address.partition("/")[0] == way.url.host])
             outdone = [each for group in (*own, *owed) for each in _outdone(way, group, served)]
             rivals = [each for group in (*own, *owed) for each in group]
-            yield Comparison(way, rivals, outdone, is_first and bool(predecessors))
+            is_first = is_first and bool(predecessors)
+            is_moved = is_first and any(e.door is way.door and e.audience.includes(way.audience) for e in ending)
+            yield Comparison(way, rivals, outdone, is_first, is_moved and not outdone)
 
 
 def _sites(ways: Iterable[Way] | None) -> list[Way]:
@@ -147,13 +160,13 @@ def _rivals_of(way: Way, known: Sequence[Way], site_ports: Collection[str]) -> l
     return [[*to_all_pages, *(each for each in sites if each.page == page)] for page in pages]
 
 
-def _outdone(way: Way, rivals: Sequence[Way], served: Collection[Url | None]) -> list[Way]:
+def _outdone(way: Way, rivals: Sequence[Way], served: Collection[Url | str]) -> list[Way]:
     """Return the rivals that admit fewer clients, unless another one shows that the page is meant for them all."""
     as_open = [each for each in rivals if each.audience.includes(way.audience)]
     stricter = [each for each in rivals if not each.audience.includes(way.audience)]
     # If an open and a protected host both end, nothing says which of them the new one stands for.
-    is_unclear = way.url is not None and any(each.url not in served for each in stricter)
-    return [] if any(each.url in served or not is_unclear for each in as_open) else stricter
+    is_unclear = way.url is not None and any((each.url or each.address) not in served for each in stricter)
+    return [] if any(not is_unclear or (each.url or each.address) in served for each in as_open) else stricter
 
 
 def _listed(guards: Collection[Guard]) -> str:

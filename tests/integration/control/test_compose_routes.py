@@ -109,7 +109,7 @@ async def test_a_renamed_service_serves_until_its_successor_is_ready(tmp_path, m
 
 
 async def test_a_service_that_must_end_before_its_successor_starts_gets_a_warning(tmp_path, monkeypatch):
-    service = f"expose: [8080], deploy: {{update_config: {{order: stop-first}}}}, x-kybern: {SITE}"
+    service = f"expose: [8080], network_mode: host, x-kybern: {SITE}"
     async with open_shop(tmp_path, monkeypatch) as shop:
         await shop.apply(service, name="web")
         await shop.apply(service, options=up_options(prune=True), name="app")
@@ -143,3 +143,30 @@ async def test_a_rollback_that_changes_nothing_says_so(tmp_path, monkeypatch):
         assert "Nothing is rolled back" not in shop.said
         await Applier(shop.client, up_options(to=1), shop).roll_back()
         assert "Nothing is rolled back" in shop.said
+
+
+async def test_a_new_password_does_not_wait_for_the_new_service(tmp_path, monkeypatch):
+    async with serving_shop(tmp_path, monkeypatch) as shop:
+        (tmp_path / "users").write_text("ada:secret")
+        site = json.dumps({"https": {"host": "a.test", "password": "users"}})
+        shop.world.agents.start = 3600
+        await shop.apply(
+            "expose: [8080]",
+            f"  front: {{image: b, expose: [80], x-kybern: {site}}}\nsecrets: {{users: {{file: users}}}}",
+            name="web",
+        )
+        assert backends(shop) == [("front", 80)]
+        assert "its new restrictions cannot wait" in shop.said
+
+
+async def test_a_host_does_not_reach_the_old_pods_on_the_port_of_another_host(tmp_path, monkeypatch):
+    def service(first):
+        sites = [{"host": "a.test", "port": first}, {"host": "admin.test", "port": first + 1}]
+        return f"x-kybern: {json.dumps({'https': sites})}"
+
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply(service(8080), name="web")
+        shop.world.agents.start = 3600
+        with pytest.raises(UserError, match="stops before its site changes"):
+            await shop.apply(service(8081), options=up_options(timeout=0.5), name="web")
+        assert sorted(backends(shop)) == [("web", 8080), ("web", 8082)]

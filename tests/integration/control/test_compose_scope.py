@@ -20,6 +20,7 @@ from tests.integration.control.compose_shop import open_shop, up_options
 RUN_WEB: dict[str, Any] = {"services": ["web"], "idle": ["web"]}
 RUN_TOOL: dict[str, Any] = {"services": ["tool"], "idle": ["tool"]}
 UP_DB: dict[str, Any] = {"services": ["db"]}
+OPEN, ISOLATED = "expose: [5432]", "ports: ['127.0.0.1:5432:5432']"
 
 
 @pytest.fixture
@@ -188,7 +189,8 @@ async def test_run_publishes_a_service_that_is_down_only_on_request(shop, servic
     assert {name for _, name in await contents(shop)} & {"shop.test", "web-published"} == ways_in
 
 
-async def test_up_of_one_service_does_not_cut_the_others_off_from_it(shop):
-    await shop.apply("expose: [5432]", "  web: {image: b}")
-    with pytest.raises(UserError, match="would also keep web from the services"):
-        await shop.apply("ports: ['127.0.0.1:5432:5432']", "  web: {image: b}", up_options(**UP_DB))
+@pytest.mark.parametrize("steps", [(OPEN, ISOLATED), (ISOLATED, OPEN)], ids=["isolation comes", "isolation goes"])
+async def test_up_of_one_service_does_not_cut_the_others_off_from_it(shop, steps):
+    await shop.apply(steps[0], "  web: {image: b}")
+    with pytest.raises(UserError, match="cut web off from the services"):
+        await shop.apply(steps[1], "  web: {image: b}", up_options(**UP_DB))

@@ -1,5 +1,6 @@
 """A site's restrictions together with renames, wildcards, published ports, certificates and edits by hand."""
 
+import asyncio
 import json
 from datetime import timedelta
 from unittest.mock import AsyncMock
@@ -11,12 +12,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from kybern import pki
+from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.convert.https.ingresses import place_of
 from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
 from kybern.admin.compose.execute.objects import Apply
 from kybern.api.helpers.ingress_annotations import NGINX
 from kybern.api.helpers.ingress_order import is_guarded
+from kybern.api.kinds.networking import NETWORK_POLICIES
 from kybern.api.resources import DEPLOYMENTS, INGRESSES, SECRETS, SERVICES
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import open_shop, up_options
@@ -198,3 +201,51 @@ async def test_a_rollback_does_not_widen_a_labels_list_of_addresses(tmp_path, mo
         await shop.roll_back()
         annotations = shop.read(INGRESSES, "a.test")["metadata"]["annotations"]
         assert annotations[f"{NGINX}allowlist-source-range"] == "192.0.2.0/28"
+
+
+@pytest.mark.parametrize("newer", ["8080:3000", "3000:3000"])
+async def test_a_rollback_brings_back_a_port_that_the_release_has_only_moved(tmp_path, monkeypatch, newer):
+    isolating = "  db: {image: b, ports: ['127.0.0.1:5432:5432']}"
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply("ports: ['8080:80']", isolating, name="web")
+        await shop.apply(f"ports: ['{newer}']", isolating, name="web")
+        await shop.roll_back()
+        assert [port["port"] for port in shop.read(SERVICES, "web-published")["spec"]["ports"]] == [8080]
+        (rule,) = shop.read(NETWORK_POLICIES, "published-web")["spec"]["ingress"]
+        assert [port["port"] for port in rule["ports"]] == [80]
+
+
+async def test_a_rollback_names_the_port_of_a_service_that_comes_back(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply("expose: [5432]", "  adminer: {image: b, ports: ['8081:80']}")
+        await shop.apply("expose: [5432]", options=up_options(prune=True))
+        await shop.roll_back()
+        assert "adminer is now open to everybody on port 8081" in shop.said
+
+
+async def test_a_rollback_opens_no_port_of_a_service_that_was_renamed_and_protected(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await up(shop, [], more="ports: ['8080:80']")
+        await up(shop, PROTECTED, "app")
+        await shop.roll_back()
+        assert not shop.has(SERVICES, "web-published")
+
+
+async def test_a_killed_rollback_that_keeps_a_port_closed_is_not_undone_by_its_repetition(tmp_path, monkeypatch):
+    apply, written = ProjectClient.apply, list[object]()
+
+    async def until_second_slot(client, document, **options):
+        if document["metadata"]["name"] in ("compose.shop.current", "compose.shop.previous"):
+            if written:
+                raise asyncio.CancelledError
+            written.append(document)
+        return await apply(client, document, **options)
+
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply("ports: ['5432:5432'], command: [good]")
+        await shop.apply("expose: [5432], command: [bad]")
+        with monkeypatch.context() as patched, pytest.raises(asyncio.CancelledError):
+            patched.setattr(ProjectClient, "apply", until_second_slot)
+            await shop.roll_back()
+        await shop.roll_back()
+        assert shop.read(DEPLOYMENTS, "db")["spec"]["template"]["spec"]["containers"][0]["args"] == ["good"]

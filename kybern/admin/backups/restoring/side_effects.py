@@ -56,6 +56,9 @@ def _second_writers(
 def _openings(coming: Sequence[Stored], live: Collection[Document]) -> Iterator[SideEffect]:
     by_name = {(stored.document["kind"], stored.name): stored for stored in coming}
     running = {each["metadata"]["name"] for each in live if each["kind"] in WORKLOAD_KINDS}
-    for gain in find_gains(live, [*live, *(stored.document for stored in coming)]):
-        if gain.way.workload in running and (stored := by_name.get(gain.way.through)) is not None:
+    # A lost workload comes back behind the Services and sites that it still has, so it must keep to their restrictions.
+    before = [*live, *(stored.document for stored in coming if stored.document["kind"] in WORKLOAD_KINDS)]
+    for gain in find_gains(before, [*live, *(stored.document for stored in coming)]):
+        is_harmful = gain.way.workload in running or gain.outdone
+        if is_harmful and (stored := by_name.get(gain.way.through)) is not None:
             yield SideEffect(stored, f"{gain.way.workload} would be {gain}")

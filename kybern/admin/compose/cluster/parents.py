@@ -171,8 +171,9 @@ async def with_originals_tasks(client: ProjectClient, own: State) -> State:
         return own
     try:
         tasks = _tasks_of(await read_state(client_of(client, original)))
-    except StatusError as error:
-        if error.reason != Reason.FORBIDDEN:
+    except (StatusError, UserError) as error:
+        # A damaged record of the original does not stop its copy, which still lacks the tasks that it has recorded.
+        if isinstance(error, StatusError) and error.reason != Reason.FORBIDDEN:
             raise
         return own
     parent = structs.replace(original, tasks=tuple(dict.fromkeys((*original.tasks, *tasks))))

@@ -48,7 +48,7 @@ class Workload:
     # The paths in the container at which the file mounts something of the host.
     binds: Sequence[str] = ()
     tasks: Sequence[Task] = ()
-    # By service, the secret variables that the file names and this computer lacks.
+    # By service, the variables without a value whose names are those of secrets.
     unset_variables: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
     @property

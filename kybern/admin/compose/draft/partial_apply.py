@@ -176,15 +176,20 @@ def withhold_ways_in(converted: ConvertedProject, state: State, scope: Scope) ->
 
 
 def _refuse_cutting_off(converted: ConvertedProject, state: State, scope: Scope) -> Iterator[Note]:
-    """A project's first policies admit the pods with a network's label, which the untouched services have not got."""
-    new = [each for each in converted.shared if each["kind"] == POLICY and not service_of(each)]
-    if not new or any(name[0] == POLICY and not service_of(each) for name, each in state.owned.items()):
+    """Policies admit the pods with a network's label, so all services must get or lose such labels together."""
+
+    def have_labels(workloads: Iterable[Document]) -> bool:
+        labels = (key for each in workloads for key in each["spec"]["template"]["metadata"].get("labels", ()))
+        return any(key.startswith(naming.NETWORK) for key in labels)
+
+    has_policies = any(each["kind"] == POLICY and not service_of(each) for each in converted.shared)
+    if has_policies == have_labels(state.workloads) or not any(map(scope.starts, scope.covered(converted))):
         return
     running = (each for each in state.workloads if not is_stopped(each) and not has_ended(each))
     if names := sorted(service for each in running for service in services_of(each) & scope.untouched):
         text = (
-            f"the file now keeps other projects out, which would also keep {several(names)} from the services that "
-            "you have named. Apply the whole project with `kybern compose up -d`"
+            f"the file changes whether other projects are kept out, which would cut {several(names)} off from the "
+            "services that you have named. Apply the whole project with `kybern compose up -d`"
         )
         yield Note("", "networks", text, Weight.BLOCKS)
 

@@ -20,6 +20,11 @@ class Protection:
     annotations: Mapping[str, str] = field(default_factory=dict)
     tls: Sequence[Document] = ()
 
+    @property
+    def names(self) -> set[str]:
+        """All values that may be the names of Secrets."""
+        return {*self.annotations.values(), *(entry.get("secretName", "") for entry in self.tls)}
+
     def __bool__(self) -> bool:
         return bool(self.annotations or self.tls)
 

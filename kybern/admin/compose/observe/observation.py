@@ -56,6 +56,7 @@ class Goal:
     # The objects that go without --remove-orphans if the project no longer has them.
     unwanted: Collection[ObjectName] = ()
     inheritance: Inheritance | None = None
+    is_rollback: bool = False
 
     @cached_property
     def removals(self) -> Removals:

@@ -76,8 +76,8 @@ def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry
             yield from _apply(document, goal, demands, "supporting" if name[0] in _SUPPORTING else "")
     # Old policies go only after the new ones have come, because a pod that no policy selects is open.
     yield from _remove({name: _OUTDATED for name in removals.outdated if name[0] == POLICY})
-    if switch.passes_at_once:
-        yield AwaitProxies("a host has passed to another service")
+    if switch.changes_at_once:
+        yield AwaitProxies("a site changes before its pods")
     of_workloads = list(_workloads(goal, demands, previous))
     yield from _summed_up(of_workloads) if goal.options.policy.is_brief else of_workloads
     deferred = [document for name, document in shared.items() if name in switch.deferred]

@@ -23,6 +23,7 @@ from kybern.admin.compose.plan.guards.demands import Demands
 from kybern.admin.compose.plan.lifecycle import plan_stop
 from kybern.admin.compose.plan.sequence import Operations
 from kybern.api.helpers.imports import MOVED_OUT, RENAMED_TO
+from kybern.api.helpers.ingress_annotations import auth_secret
 
 _RENAMED = "the project has a new name"
 
@@ -34,10 +35,11 @@ def take_data(operations: Operations, goal: Goal, demands: Demands, record: Reco
     if taken.parent.phase == "filling":
         operations.add(*_fill(goal, taken))
         demands.stopped = [name for name in goal.state.owned if name[0] in (CRON_JOB, *WORKLOADS)]
-    protections = demands.inherited.values()
-    secrets = {value for each in protections for value in each.annotations.values()}
-    secrets |= {entry.get("secretName", "") for each in protections for entry in each.tls}
-    for (kind, name), document in taken.by_hand.items():
+    secrets = {name for each in demands.inherited.values() for name in each.names}
+    # A copy may get its host later, from a command that must not copy anything.
+    for ingress in (each for (kind, _), each in taken.state.owned.items() if kind == "Ingress"):
+        secrets.add(auth_secret(ingress["metadata"].get("annotations", {}), taken.parent.namespace))
+    for (kind, name), document in taken.by_hand.items() if goal.options.parent is not None else ():
         if (kind, name) in goal.converted.external or (kind == "Secret" and name in secrets):
             operations.add(CopyObject("the project uses it", document))
     if not taken.parent.phase:

@@ -10,6 +10,7 @@ from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of,
 from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.cluster.slots import CURRENT, PREVIOUS
 from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.convert.https.ingresses import routes_in
 from kybern.admin.compose.draft.options import ApplyOptions
 from kybern.admin.compose.execute.base import Plan, Tell
 from kybern.admin.compose.execute.data import Restore
@@ -104,7 +105,7 @@ def plan_rollback(
     record = copy_data(operations, goal, seen, record_of(goal, goal.converted, _pins_of(target.revision)))
 
     returning = state_machine.return_to(
-        state.history, target.entry, number, restores=options.restore, keeps_backups=is_update
+        state.history, target.entry, target.slot, number, restores=options.restore, keeps_backups=is_update
     )
     stays = state.history.current.has(target.revision)
     final = operations.history if stays else returning.after(operations.history)
@@ -134,6 +135,12 @@ def _restore(operations: Operations, state: State, target: Target, backups: Mapp
     users = {(user.kind, user.name) for user in users_in(state.workloads, backups) if user.claim in backups}
     names = [name_of(each) for each in state.workloads if name_of(each) in users or newer & services_of(each)]
     stops = list(lifecycle.stop_in_order("for the restore", state, names, None))
+    hosts = [route.place.host for route in routes_in(state.owned.values()) if route.leads_to_pods]
+    if hosts and any(isinstance(each, Stop) for each in stops):
+        text = (
+            f"requests to {hosts[0]} fail until the services run again. The site's `maintenance` shows a page instead"
+        )
+        operations.add(Tell("", warning(text)))
     operations.add(
         # A command may have a newer image, and would go on migrating the restored data, if only over the network.
         EndOneOffs("for the restore", "commands"),

@@ -42,8 +42,8 @@ class Switch:
     awaited: list[ObjectName] = field(default_factory=list)
     # The workloads and Services that are removed only after their hosts have passed to others.
     outlasting: set[ObjectName] = field(default_factory=set)
-    # Whether a host passes at once to a service that runs already.
-    passes_at_once: bool = False
+    # Whether a route changes first, which the proxies must have followed before a pod stops.
+    changes_at_once: bool = False
     # These come before any change of a Service or an Ingress.
     bridges: list[BridgePorts] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -52,36 +52,41 @@ class Switch:
 def plan_switch(goal: Goal, changed: Collection[str], ending: Collection[str]) -> Switch:
     """Plan it for an apply that creates or changes the `changed` workloads, and first removes the `ending` ones."""
     state, switch = goal.state, Switch()
-    running = _running(state)
-    wanted = {name_of(each.document)[1]: name_of(each.document) for each in goal.converted.workloads}
-    old = routes_in(state.owned.values())
+    running, old = _running(state), routes_in(state.owned.values())
     staying = {name: each for name, each in state.owned.items() if name not in goal.removals.outdated}
     new = routes_in((staying | {name_of(each): each for each in goal.converted.shared}).values())
+    pairs = [pair for pair in _successions(old, new) if pair[0].service in running] if ending or old != new else []
+    # A restriction must hold from this apply on, even if the new service never starts.
+    restricted = {after.place.host for before, after in pairs if not after.restrictions <= before.restrictions}
     moves, waiting_hosts = defaultdict[str, set[tuple[int, int]]](set), set[str]()
-    for before, after in _successions(old, new) if ending or set(old) != set(new) else ():
-        if before.service in running and after.service in ending and after.service not in wanted:
-            text = f"requests to {before.place} fail once {after.service} is removed. An `up` of that service ends this"
+    for before, after in pairs:
+        host, is_same = before.place.host, before.service == after.service
+        if is_same and before.port != after.port:
+            moves[before.service].add((before.port, after.port))
+        if not after.leads_to_pods:
+            # Maintenance that begins with an update must be in force before the first pod stops.
+            switch.changes_at_once |= bool(changed)
+        elif text := _inevitable_gap(before, after, goal, ending):
             switch.warnings.append(text)
-        if before.service not in running or after.service not in wanted:
-            continue
-        if before.service == after.service:
-            moves[before.service].update([(before.port, after.port)] if before.port != after.port else ())
-            continue
-        successor = running.get(after.service)
-        if before.service in ending and not _may_overlap(running[before.service]):
+        elif _is_ready_for(before, after, old, running, ending):
+            switch.changes_at_once |= not is_same
+        elif host in restricted:
             switch.warnings.append(
-                f"requests to {before.place} fail from when {before.service} stops until {after.service} has taken "
-                f"over. To avoid that, set the site's `maintenance` first"
+                f"requests to {host} fail until {after.service} is ready, because its new restrictions cannot wait. "
+                "To avoid that, first apply them alone"
             )
-            continue
-        switch.outlasting.update(_own_objects(before.service, state) if before.service in ending else ())
-        if successor and after.service not in ending and not pending(successor) and after.port in _ports(successor):
-            # Its present pods serve, and the proxy holds the requests if they are replaced afterwards.
-            switch.passes_at_once = True
         else:
-            waiting_hosts.add(before.place.host)
-            needed = _needed_by({after.service: ""}, goal.converted)
-            switch.awaited += (wanted[name] for name in needed if name == after.service or name in changed)
+            waiting_hosts.add(host)
+            needed = _needed_by({after.service: host}, goal.converted)
+            names = (name_of(each.document) for each in goal.converted.workloads)
+            switch.awaited += (n for n in names if n[1] == after.service or (n[1] in needed and n[1] in changed))
+        if host in waiting_hosts and not is_same and _drops_port(before, goal.converted):
+            switch.warnings.append(
+                f"requests to {host} fail until {after.service} is ready, unless {before.service} still listens on "
+                f"port {before.port}. To avoid that, change its port in an apply of its own"
+            )
+        if not is_same and before.service in ending and _may_overlap(running[before.service]):
+            switch.outlasting.update(_own_objects(before.service, state))
     # All routes of such a host wait. If only a restricted one did, a wider one might get its requests meanwhile.
     switch.deferred = {("Ingress", each.name) for each in (*old, *new) if each.place.host in waiting_hosts}
     for service in sorted(running.keys() - set(ending).difference(name for _, name in switch.outlasting)):
@@ -96,21 +101,59 @@ def plan_switch(goal: Goal, changed: Collection[str], ending: Collection[str]) -
 
 
 def _successions(old: Sequence[StoredRoute], new: Sequence[StoredRoute]) -> Iterator[tuple[StoredRoute, StoredRoute]]:
-    """Yield the old and the new route of each place at which visitors reach a service, both before and after."""
+    """Yield the old and the new route of each place at which visitors reach a service now, and that keeps a route."""
     for place in dict.fromkeys(each.place for each in (*old, *new)):
         before, after = route_for(place, old), route_for(place, new)
-        if before and after and before.leads_to_pods and after.leads_to_pods:
+        if before and after and before.leads_to_pods:
             yield before, after
+
+
+def _inevitable_gap(before: StoredRoute, after: StoredRoute, goal: Goal, ending: Collection[str]) -> str:
+    """Return a warning if no order of the changes keeps a place answering."""
+    if before.service not in ending:
+        return ""
+    if all(name_of(each.document)[1] != after.service for each in goal.converted.workloads):
+        return f"requests to {before.place} fail once {before.service} is removed, until an `up` brings a service back"
+    if before.service == after.service or _may_overlap(_running(goal.state)[before.service]):
+        return ""
+    return (
+        f"requests to {before.place} fail from when {before.service} stops until {after.service} has taken over. To "
+        "avoid that, set the site's `maintenance` first"
+    )
+
+
+def _drops_port(route: StoredRoute, converted: ConvertedProject) -> bool:
+    """Whether the next pods of a route's service declare other ports, and not the route's."""
+    ports = (_ports(each.document) for each in converted.workloads if name_of(each.document)[1] == route.service)
+    return any(each and route.port not in each for each in ports)
+
+
+def _is_ready_for(
+    before: StoredRoute,
+    after: StoredRoute,
+    old: Sequence[StoredRoute],
+    running: Mapping[str, Document],
+    ending: Collection[str],
+) -> bool:
+    """Whether the present pods can take a new route's requests. The proxy holds those if the pods are replaced."""
+    if before.service == after.service:
+        # On the port of another route, the old pods would show that route's pages, which may be restricted.
+        return before.port == after.port or all(
+            (each.service, each.port) != (after.service, after.port) for each in old
+        )
+    successor = running.get(after.service)
+    return bool(
+        successor and after.service not in ending and not pending(successor) and after.port in _ports(successor)
+    )
 
 
 def _port_groups(service: Document, moves: Iterable[tuple[int, int]], *, is_rolling_out: bool) -> list[list[int]]:
     """After a release that crashes, the pods that serve are still those of the port before the last."""
     annotation = service["metadata"].get("annotations", {}).get(MOVED_PORTS, "")
-    groups = moved_ports(annotation) if is_rolling_out else []
-    for old, new in sorted(moves):
-        earlier = next((group for group in groups if old in group), [old])
-        groups = [*(group for group in groups if group is not earlier), list(dict.fromkeys((new, *earlier)))]
-    return groups
+    stored = moved_ports(annotation) if is_rolling_out else []
+    groups = [[new, *next((group for group in stored if old in group), [old])] for old, new in sorted(moves)]
+    groups += (group for group in stored if all(old not in group for old, _ in moves))
+    return [list(dict.fromkeys(group)) for group in groups]
 
 
 def _may_overlap(workload: Document) -> bool:

@@ -200,6 +200,8 @@ class Returned(Event):
     entry: Entry
     # Whether the backups of the entry that is left were made for this return.
     keeps_backups: bool
+    # The slot that the entry comes from, if any. Its revision may differ from that slot's by what stays closed.
+    slot: str
     description = "the earlier apply would be recorded as the current one"
 
     def after(self, history: History) -> History:
@@ -209,7 +211,7 @@ class Returned(Event):
     def write_order(self, history: History) -> Sequence[str]:
         # In a swap, one of the two has to be overwritten first. If that were the target, repeating an interrupted
         # rollback would bring back the undone apply. Keeping the other apply may push the target out of `earlier`.
-        if history.previous.has(self.entry.revision):
+        if self.slot == PREVIOUS or history.previous.has(self.entry.revision):
             return CURRENT, PREVIOUS, EARLIER, WAY_BACK
         return PREVIOUS, CURRENT, EARLIER, WAY_BACK
 
@@ -383,10 +385,12 @@ def backups_before_return(history: History, workloads: Sequence[Document], *, is
     return Backups({}, "returned")
 
 
-def return_to(history: History, target: Entry, number: int, *, restores: bool, keeps_backups: bool) -> Returned:
+def return_to(
+    history: History, target: Entry, slot: str, number: int, *, restores: bool, keeps_backups: bool
+) -> Returned:
     """Return the last event of a rollback. `number` is that of its deploy, for a target that has none."""
     current = history.current
     entry = _in_phase(target, "restored" if restores or target.backups.phase == "restored" else "returned")
     keeps_point = releases_of(entry.workloads) == releases_of(current.workloads) or entry.way_back == current.way_back
     entry = replace(entry, number=entry.number or number, way_back=current.way_back if keeps_point else "")
-    return Returned(entry, keeps_backups)
+    return Returned(entry, keeps_backups, slot)

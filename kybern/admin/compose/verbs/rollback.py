@@ -47,7 +47,7 @@ async def roll_back(session: Session, options: ApplyOptions, proof: untouched.Pr
     # A rollback inspects no image, so it cannot tell whether a container's data would be lost.
     weight = Weight.DATA if inspector.weight_of_failure is Weight.DATA else Weight.BLOCKS
     converted = container_data.protect(converted, state, force=options.force, uninspected=weight)
-    goal = Goal(converted, state, state.mounted(), options, unwanted=state.last_manifests)
+    goal = Goal(converted, state, state.mounted(), options, unwanted=state.last_manifests, is_rollback=True)
     seen = await observe(client, goal)
     # The return to the previous apply undoes the last one. Any other is an update, which must not skip it.
     if not target.slot:

@@ -144,3 +144,8 @@ def test_a_job_that_has_ended_is_no_second_writer():
     job = {**workload("repair", "rows"), "kind": "Job"}
     assert list(harms([claim, workload("db", "rows")], [claim, job])) == ["db"]
     assert harms([claim, workload("db", "rows")], [claim, {**job, "status": status}]) == {}
+
+
+def test_a_restore_withholds_the_old_port_of_a_lost_workload_whose_site_has_a_password():
+    assert list(harms([*WEB, port(8000, 80)], [WEB[1], LOCKED])) == ["p8000"]
+    assert harms([*WEB, site()], [WEB[1]]) == {}

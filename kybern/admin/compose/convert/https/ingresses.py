@@ -34,6 +34,8 @@ class StoredRoute(NamedTuple):
     port: int
     # False for a redirect, and for a site in maintenance.
     leads_to_pods: bool
+    # The annotations that keep somebody out.
+    restrictions: frozenset[tuple[str, str]]
 
 
 def routes_in(objects: Iterable[Document]) -> list[StoredRoute]:
@@ -43,9 +45,10 @@ def routes_in(objects: Iterable[Document]) -> list[StoredRoute]:
         annotations = ingress["metadata"].get("annotations", {})
         port = _rule(ingress)[1].get("backend", {}).get("service", {}).get("port", {}).get("number", 0)
         leads_to_pods = bool(port) and REDIRECT not in annotations and not in_maintenance(annotations)
-        routes.append(
-            StoredRoute(ingress["metadata"]["name"], place_of(ingress), backend_of(ingress), port, leads_to_pods)
-        )
+        keys = (keys[0] for keys in RESTRICTIONS.values() if keys[0] in annotations)
+        restrictions = frozenset((key, annotations[key]) for key in keys)
+        name = ingress["metadata"]["name"]
+        routes.append(StoredRoute(name, place_of(ingress), backend_of(ingress), port, leads_to_pods, restrictions))
     return sorted(routes, key=lambda route: (not route.place.exact, -len(route.place.path)))
 
 

@@ -140,7 +140,7 @@ def _environment(pod: PodBuilder) -> None:
     values |= own
     filled = {n: variables.get(n) if v is None else v for n, v in values.items()}
     lost_variables.check(pod, filled, absent_files)
-    pod.unset_variables = [name for name, value in filled.items() if value is None and _SECRET.search(name)]
+    pod.unset_variables = [name for name, value in filled.items() if not value and _SECRET.search(name)]
     secret_names = _secret_names({name: value for name, value in filled.items() if value})
     secret: dict[str, str] = {}
     result: list[Document] = []

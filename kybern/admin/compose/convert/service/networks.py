@@ -381,12 +381,17 @@ def policies(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
         for name in network.networks:
             pods[service].labels |= labels[name]
         if ports := [*((target, protocol) for target, protocol, _ in network.published), *network.on_host]:
-            published: list[Document] = [{"port": target, "protocol": protocol} for target, protocol in ports]
-            yield _policy(f"published-{pods[service].label}", label, [{"ports": published}])
+            yield published_policy(pods[service].label, ports)
         if network.internal:
             egress = [{"to": peers[name]} for name in network.networks if name in peers]
             yield _policy(f"internal-{pods[service].label}", label, [], egress)
             yield _policy(f"one-off-{pods[service].label}", {naming.ONE_OFF: pods[service].label}, [], egress)
+
+
+def published_policy(label: str, ports: Iterable[tuple[int, str]]) -> Document:
+    """Return the policy that admits everybody to these numbers and protocols of a service's container."""
+    published: list[Document] = [{"port": target, "protocol": protocol} for target, protocol in ports]
+    return _policy(f"published-{label}", {naming.SERVICE: label}, [{"ports": published}])
 
 
 def _own_names(building: ProjectBuilder, keys: Collection[str]) -> dict[str, str]:

@@ -98,7 +98,7 @@ class PodBuilder:
     keeps: bool = False
     # The paths in the container at which the file mounts something of the host.
     binds: list[str] = field(default_factory=list)
-    # The secret variables that the file names and this computer lacks.
+    # The variables without a value whose names are those of secrets.
     unset_variables: list[str] = field(default_factory=list)
     # Whether it writes to a node's folder.
     writes_to_host: bool = False

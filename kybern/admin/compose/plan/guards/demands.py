@@ -78,12 +78,12 @@ def check_goal(goal: Goal, seen: Observed) -> Demands:
     demands.notes += parent_conflicts.notes(converted, goal.state, goal.inheritance, consent)
     if goal.inheritance is not None:
         demands.inherited = protections.from_parent(converted, goal.state, goal.inheritance.state) | demands.inherited
+    if goal.inheritance is not None and options.parent is None:
+        demands.notes += parent_conflicts.refuse_lacking_secrets(goal.inheritance, demands.inherited.values())
     states = [goal.state, *([goal.inheritance.state] if goal.inheritance is not None else [])]
     demands.notes += restrictions.note_left_by_hand(converted, goal.state)
     if removed or any(step.changes for step in demands.steps.values()):
-        demands.gains, refusals = openings.judge_apply(
-            converted, states, goal.mounted.renamed, demands.inherited, removed=removed, spared=set(goal.spared)
-        )
+        demands.gains, refusals = openings.judge_apply(goal, states, demands.inherited)
         demands.notes += refusals
     require_no_blockers(demands.notes, strict=options.strict)
     return demands

@@ -21,9 +21,8 @@ def add_to(revision: Revision, present: Mapping[ObjectName, Document]) -> tuple[
     shared = {name_of(each): each for each in revision.shared}
     for workload in revision.workloads:
         for container in containers_of(workload.document):
-            service, variables = container["name"], container.get("env", [])
-            empty = (each["name"] for each in variables if not each.get("value") and "valueFrom" not in each)
-            lacked = {*workload.unset_variables.get(service, ()), *empty}
+            service = container["name"]
+            lacked = workload.unset_variables.get(service, ())
             for entry, secret in _secret_variables(service, present) if lacked else ():
                 if (key := entry["name"]) in lacked and key in secret.get("data", ()):
                     container["env"] = [*(each for each in container.get("env", ()) if each["name"] != key), entry]

@@ -8,7 +8,7 @@ again that its owner has closed since the update.
 from __future__ import annotations
 
 import copy
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from msgspec import structs
@@ -19,14 +19,16 @@ from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.https.ingresses import backend_of, place_of, secrets_of, with_maintenance_of
+from kybern.admin.compose.convert.service import networks
 from kybern.admin.compose.draft import keeping
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.observe.added_by_hand import Protection, added_to
+from kybern.admin.compose.observe.observation import Goal
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.plan.guards import lacked_secrets, restrictions
-from kybern.admin.reachability.gains import Comparison, find_gains
+from kybern.admin.reachability.gains import Comparison, find_gains, first_ways
 from kybern.admin.reachability.guards import Guard
-from kybern.admin.reachability.ways import Door, address_of
+from kybern.admin.reachability.ways import Door, Namespace, address_of
 from kybern.api.helpers.docker_network import LOCALHOST
 from kybern.api.helpers.ingress_annotations import in_maintenance
 
@@ -34,19 +36,13 @@ _FIELDS = {Door.SITE: "https", Door.PORT: "ports", Door.PODS: "networks"}
 
 
 def judge_apply(
-    converted: ConvertedProject,
-    states: Sequence[State],
-    renamed: Mapping[str, str],
-    inherited: Mapping[ObjectName, Protection],
-    *,
-    removed: Collection[ObjectName],
-    spared: Collection[ObjectName],
+    goal: Goal, states: Sequence[State], inherited: Mapping[ObjectName, Protection]
 ) -> tuple[list[Comparison], list[Note]]:
-    """Return the gains of an apply, and a blocking note for each that the file has not clearly asked for.
+    """Return the gains of a goal, and a blocking note for each that the file has not clearly asked for.
 
-    The apply leaves the `spared` objects as they are. The first of the `states` is the project's, and a second
-    one its parent's.
+    The first of the `states` is the project's, and a second one its parent's.
     """
+    converted, renamed, removed, spared = goal.converted, goal.mounted.renamed, goal.removals.outdated, set(goal.spared)
     state = states[0]
     after = {name: document for name, document in state.owned.items() if name not in removed}
     for document in (each for each in converted.manifests() if name_of(each) not in spared):
@@ -59,10 +55,15 @@ def judge_apply(
     own, of_parent = _present(state), _present(states[-1])
     # The policy that lets a published port through opens nothing by itself.
     gains = find_gains((own if state.workloads else of_parent).values(), after.values(), renamed)
+    if goal.is_rollback:
+        # No file shows the user the ways into a service that comes back.
+        known = {name for _, name in map(name_of, state.workloads)} | {name for _, name in state.last_manifests}
+        gains += (each for each in first_ways(after.values()) if each.way.workload not in known)
     gains = [gain for gain in gains if gain.way.through.kind != POLICY]
     # A route that an interrupted apply has removed still binds, and so does one of the project that this one copies.
     routes = {**of_parent, **_routes_in(state.last_manifests), **own}
-    return gains, [*restrictions.refuse_losses(routes, after, renamed), *_refuse_ways_around(gains, converted)]
+    around = () if goal.is_rollback else _refuse_ways_around(gains, converted)
+    return gains, [*restrictions.refuse_losses(routes, after, renamed), *around]
 
 
 def _routes_in(objects: Mapping[ObjectName, Document]) -> dict[ObjectName, Document]:
@@ -111,12 +112,14 @@ def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]
         if gain.way.door is Door.PORT and not gain.way.address:
             text = f"it is back on its node's network, and so {gain}"
             notes.append(Note(gain.way.workload, "network_mode", text, Weight.DATA))
+        # The undone release has only moved this way in. With both of them closed, nothing would lead to the service.
+        elif gain.is_moved:
+            continue
         # A route that lacks a guard which was added by hand keeps that guard, or takes it over.
         elif (gain.way.door is Door.PORT and not gain.widened) or (gain.way.door is Door.SITE and gain.is_first):
             revision = _keep_localhost(_close(revision, gain), gain.way.workload, state, present)
             notes.append(_note_closed(gain))
-    for gain in (gain for gain in _gains_of(revision, present) if gain.way.through.kind == POLICY):
-        revision = _close(revision, gain)
+    revision = _admit_published_ports(revision) if gains else revision
     # The requests of a route that was closed now go to a wider one, which may lack their restrictions.
     revision, further = restrictions.kept_in(revision, state, binding)
     return revision, list(dict.fromkeys((*notes, *further)))
@@ -132,7 +135,10 @@ def _present(state: State) -> dict[ObjectName, Document]:
         return document["kind"] != POLICY and (service_of(document) or name_of(document)[1]) not in running
 
     remembered = {name: each for name, each in state.last_manifests.items() if not running or is_down(each)}
-    return {**remembered, **state.owned}
+    # After `down`, an apply of one service gives the others their names and sites, and leaves them out of its entry.
+    named = {name for kind, name in state.owned if kind == "Service"} - running
+    left_out = {name_of(each): each for each in state.history.previous.workloads if name_of(each)[1] in named}
+    return {**left_out, **remembered, **state.owned}
 
 
 def _keep_sites_of_others(revision: Revision, state: State) -> Revision:
@@ -218,19 +224,31 @@ def _keep_networks(revision: Revision, state: State, present: Mapping[ObjectName
     return structs.replace(revision, shared=list(shared.values()), workloads=workloads)
 
 
+def _admit_published_ports(revision: Revision) -> Revision:
+    """Where policies keep other namespaces out, let them admit exactly the ports that the revision still publishes."""
+    isolating = next((each for each in revision.shared if each["kind"] == POLICY and not service_of(each)), None)
+    if isolating is None:
+        return revision
+    shared = {name_of(each): each for each in revision.shared}
+    for service, ways in Namespace([*revision.shared, *revision.documents]).ways_in(()).items():
+        targets = dict.fromkeys(way.target.partition("/")[::2] for way in ways if way.door is Door.PORT and way.target)
+        policy = networks.published_policy(service, [(int(number), protocol) for number, protocol in targets])
+        if targets:
+            metadata = {key: value for key, value in isolating["metadata"].items() if key in ("labels", "namespace")}
+            shared[name_of(policy)] = {**policy, "metadata": metadata | policy["metadata"]}
+        else:
+            shared.pop(name_of(policy), None)
+    return structs.replace(revision, shared=list(shared.values()))
+
+
 def _close(revision: Revision, gain: Comparison) -> Revision:
     """Take a way in out of the object that opens it. An object that then opens nothing is left out."""
     way, shared = gain.way, []
     for document in revision.shared:
         if name_of(document) != way.through:
             shared.append(document)
-        elif document["kind"] == "Service":
-            if ports := [port for port in document["spec"]["ports"] if address_of(port) != way.address]:
-                shared.append({**document, "spec": {**document["spec"], "ports": ports}})
-        elif document["kind"] == POLICY:
-            listed = (port for rule in document["spec"]["ingress"] for port in rule.get("ports", ()))
-            if ports := [port for port in listed if address_of(port) != way.target]:
-                shared.append({**document, "spec": {**document["spec"], "ingress": [{"ports": ports}]}})
+        elif ports := [port for port in document["spec"].get("ports", ()) if address_of(port) != way.address]:
+            shared.append({**document, "spec": {**document["spec"], "ports": ports}})
     workloads = []
     for workload in revision.workloads:
         document = copy.deepcopy(workload.document) if name_of(workload.document) == way.through else workload.document

@@ -13,6 +13,7 @@ from kybern.admin.compose.convert.service import anonymous
 from kybern.admin.compose.draft.options import Consent
 from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.observe.added_by_hand import Protection
 from kybern.admin.compose.ownership import Document
 from kybern.api.types.network import SOURCE_RANGES
 from kybern.backups.per_node_volumes import FOLDER
@@ -44,6 +45,20 @@ def notes(converted: ConvertedProject, state: State, taken: Inheritance | None, 
             f"{' '.join(f'--copy-again {claim}' for claim in old)} takes the older data"
         )
         yield Note("", "volumes", text, Weight.BLOCKS)
+
+
+def refuse_lacking_secrets(original: Inheritance, inherited: Iterable[Protection]) -> Iterator[Note]:
+    """Yield a blocking note for each Secret of the original that a copy's new route needs, and that the copy lacks.
+
+    Only the project's record names the original here, and a tenant can write that record. So it may stop a command, but
+    it must never make an administrator's command copy another namespace's Secrets.
+    """
+    for name in sorted({name for each in inherited for name in each.names if ("Secret", name) in original.by_hand}):
+        text = (
+            f"a site of the copy needs the Secret {name}, which was added to {original.parent} by hand. Create it "
+            f"in the copy's namespace too, or make the copy anew with --copy-from {original.parent}"
+        )
+        yield Note("", "https", text, Weight.BLOCKS)
 
 
 def _made_by_hand(converted: ConvertedProject, taken: Inheritance) -> Iterator[tuple[str, str]]:

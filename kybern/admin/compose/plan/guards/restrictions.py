@@ -133,8 +133,9 @@ def kept_in(revision: Revision, state: State, present: Objects) -> tuple[Revisio
         if place != place_of(ingress) and annotations == _in_force(place, decided[way.through]):
             continue
         # A place to which nothing leads now is going to be closed, so it stands in for no narrower one.
-        decided[way.through] |= {} if comparison.is_first else {place: annotations}
-        if comparison.is_first and place != place_of(ingress):
+        is_closed = comparison.is_first and not comparison.is_moved
+        decided[way.through] |= {} if is_closed else {place: annotations}
+        if is_closed and place != place_of(ingress):
             continue
         changed = {}
         if annotations != route.applied or place != place_of(ingress):

@@ -129,7 +129,7 @@ def test_a_point_is_restored_once():
     project.update()
     target = project.history.previous
     assert not machine.is_restored(target, project.running.documents)
-    project.send(machine.return_to(project.history, target, 3, restores=True, keeps_backups=False))
+    project.send(machine.return_to(project.history, target, "previous", 3, restores=True, keeps_backups=False))
     point = project.history.entries[machine.point_slot(project.history)]
     assert machine.is_restored(point, target.workloads)
 

@@ -211,7 +211,7 @@ INGRESS_PROXY_DOWN = _reason("IngressProxyDown")
 INGRESS_PORT_CLOSED = _reason("IngressPortClosed")
 # The [cloud's controller](clouds.md) has not initialized the node for a minute.
 NODE_AWAITS_CLOUD = _reason("NodeAwaitsCloud")
-# The node has changed its address since the cloud identified it, so its provider ID may name another machine.
+# The node has another address or system UUID than when the cloud identified it, so it may be another machine.
 PROVIDER_ID_OUTDATED = _reason("ProviderIdOutdated")
 # The Service [in front of the Ingress proxies](clouds.md#the-load-balancer-for-all-sites) has a wrong port or policy.
 PROXY_SERVICE_INVALID = _reason("ProxyServiceInvalid")

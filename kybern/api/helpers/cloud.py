@@ -15,6 +15,8 @@ from kybern.key import Key
 CLOUD_SHUTDOWN: Final = "node.cloudprovider.kubernetes.io/shutdown"
 # The annotation with the agent's address. The controller initializes a node only if its machine has that address.
 PROVIDED_NODE_IP: Final = "alpha.kubernetes.io/provided-node-ip"
+# The annotation with the system UUID that the node had when the cloud identified it.
+IDENTIFIED_MACHINE: Final = "kybern.io/identified-machine"
 # The types of a Node's addresses that its agent reports. A cloud adds the others.
 AGENT_ADDRESS_TYPES: Final = ("InternalIP", "Hostname")
 # The ConfigMap with the address of each node that is a master too, by name. It outlasts a Node that a cloud deletes.
@@ -29,14 +31,24 @@ def uninitialized_taint(node: Node) -> Taint | None:
 
 
 def has_outdated_provider_id(node: Node) -> bool:
-    """Whether the node has another address than when the cloud identified it, and so may be another machine.
+    """Whether the node has another address or system UUID than when the cloud identified it.
 
     A provider ID cannot be changed. After a new machine has taken over a Node, the cloud still speaks of the old one.
     """
-    identified_at = node.metadata.annotations.get(PROVIDED_NODE_IP)
-    return bool(node.spec.provider_id and identified_at) and identified_at != node.internal_ip
+    present = {PROVIDED_NODE_IP: node.internal_ip, IDENTIFIED_MACHINE: node.status.node_info.system_uuid}
+    noted = node.metadata.annotations
+    return bool(node.spec.provider_id) and any((noted.get(key) or value) != value for key, value in present.items())
+
+
+def is_identified(node: Node) -> bool:
+    """Whether what the cloud says about the node is about the machine that runs its pods.
+
+    A provider ID alone does not prove that. It may be mistyped, or be left from an earlier machine. The cloud has
+    confirmed it once it has removed its taint. Without an ID, a controller reports on any machine of the node's name.
+    """
+    return bool(node.spec.provider_id) and uninitialized_taint(node) is None and not has_outdated_provider_id(node)
 
 
 def is_reported_off(node: Node) -> bool:
     """Whether the cloud says that the node's machine is switched off."""
-    return any(taint.key == CLOUD_SHUTDOWN for taint in node.spec.taints) and not has_outdated_provider_id(node)
+    return any(taint.key == CLOUD_SHUTDOWN for taint in node.spec.taints) and is_identified(node)

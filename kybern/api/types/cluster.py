@@ -66,6 +66,7 @@ class NodeSystemInfo(View):
     """What runs on a node."""
 
     boot_id: str = msgspec.field(default="", name="bootID")
+    system_uuid: str = msgspec.field(default="", name="systemUUID")
     kubelet_version: str = ""
     container_runtime_version: str = ""
 

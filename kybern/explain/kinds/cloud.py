@@ -32,7 +32,7 @@ def of_node(node: Node, now: datetime) -> Iterator[Finding]:
         yield Finding(reasons.NODE_AWAITS_CLOUD, cause, step, about, severity=Severity.WARNING)
     if cloud.has_outdated_provider_id(node):
         cause = (
-            f"Node {node.name} has changed its address since the cloud identified it as "
+            f"Node {node.name} has changed its address or system UUID since the cloud identified it as "
             f"{printable(node.spec.provider_id[:100])}, which may be another machine. The cloud's reports are ignored."
         )
         text = "Drain the node and delete it. Then restart its agent, which registers it again"

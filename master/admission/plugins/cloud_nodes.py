@@ -56,7 +56,6 @@ def _check_deletion(request: AdmissionRequest, node: Node) -> None:
     """
     account, taint = account_of(request.user), cloud.uninitialized_taint(node)
     has_no_workloads = taint is not None and taint.effect == "NoSchedule"
-    is_identified = bool(node.spec.provider_id) and not cloud.has_outdated_provider_id(node)
-    if account is not None and account[0] == "kube-system" and not is_identified and not has_no_workloads:
+    if account is not None and account[0] == "kube-system" and not cloud.is_identified(node) and not has_no_workloads:
         text = "the cloud has not identified this node's machine, so a controller cannot know that it is gone"
         raise errors.forbidden(request.resource.plural, request.resource.group, request.name, text)

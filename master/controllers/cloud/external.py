@@ -1,6 +1,7 @@
 """Hands nodes to a cloud's own controller when `cloud_provider` becomes `external`, and takes them back afterwards.
 
 Writes a taint and an annotation of Nodes. An agent registers a new Node with both, so this is for those that existed.
+With any cloud provider, a second annotation notes the machine that the cloud has identified.
 """
 
 from __future__ import annotations
@@ -9,7 +10,13 @@ from datetime import datetime
 from typing import Any
 
 from kybern.api import resources
-from kybern.api.helpers.cloud import CLOUD_SHUTDOWN, PROVIDED_NODE_IP, uninitialized_taint
+from kybern.api.helpers.cloud import (
+    CLOUD_SHUTDOWN,
+    IDENTIFIED_MACHINE,
+    PROVIDED_NODE_IP,
+    is_identified,
+    uninitialized_taint,
+)
 from kybern.api.helpers.node_claims import CLAIM
 from kybern.api.types import Node, Taint
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
@@ -45,6 +52,12 @@ def taken_back(node: Node) -> Marks | None:
     return None, tuple(t for t in node.spec.taints if t.key not in (CLOUD_UNINITIALIZED, CLOUD_SHUTDOWN))
 
 
+def machine_to_note(node: Node) -> str | None:
+    """The value of the annotation `IDENTIFIED_MACHINE` in a cloud. Once it is there, it stays as it is."""
+    present = node.status.node_info.system_uuid if is_identified(node) else ""
+    return node.metadata.annotations.get(IDENTIFIED_MACHINE) or present or None
+
+
 class ExternalCloudController(Controller):
     """Reconciles one Node per key."""
 
@@ -52,22 +65,30 @@ class ExternalCloudController(Controller):
 
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context)
-        self._nodes = self.watch(
-            kinds.NODES, facts=lambda n: (n.uid, n.internal_ip, n.metadata.annotations.get(PROVIDED_NODE_IP))
-        )
+        self._nodes = self.watch(kinds.NODES, facts=_facts)
 
     async def reconcile(self, key: Key) -> float | None:
         """Give a node the marks that the setting calls for."""
         node, cluster = self._nodes.get(key), self.context.cluster
-        if node is None or cluster.cloud_socket:
+        if node is None:
             return None
+        annotations: dict[str, str | None] = {}
+        patch: dict[str, Any] = {}
         marks = handed_over(node, self.clock.now()) if cluster.has_external_cloud else taken_back(node)
-        if marks is not None:
-            address, desired = marks
-            exactly = {"uid": node.uid, "resourceVersion": node.metadata.resource_version}
-            patch: dict[str, Any] = {
-                "metadata": {**exactly, "annotations": {PROVIDED_NODE_IP: address}},
-                "spec": {"taints": [taints.document(taint) for taint in desired] or None},
-            }
-            await self.client.patch(resources.NODES, node.name, patch)
+        machine = machine_to_note(node) if cluster.cloud_provider else None
+        if marks is not None and not cluster.cloud_socket:
+            annotations[PROVIDED_NODE_IP], desired = marks
+            patch["spec"] = {"taints": [taints.document(taint) for taint in desired] or None}
+        elif machine != node.metadata.annotations.get(IDENTIFIED_MACHINE):
+            annotations[IDENTIFIED_MACHINE] = machine
+        else:
+            return None
+        exactly = {"uid": node.uid, "resourceVersion": node.metadata.resource_version}
+        patch["metadata"] = {**exactly, "annotations": annotations}
+        await self.client.patch(resources.NODES, node.name, patch)
         return None
+
+
+def _facts(node: Node) -> object:
+    noted = node.metadata.annotations
+    return node.uid, node.internal_ip, noted.get(PROVIDED_NODE_IP), noted.get(IDENTIFIED_MACHINE), machine_to_note(node)

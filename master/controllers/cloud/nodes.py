@@ -10,7 +10,7 @@ import logging
 from typing import Any
 
 from kybern.api import resources, wellknown
-from kybern.api.helpers.cloud import AGENT_ADDRESS_TYPES, CLOUD_SHUTDOWN
+from kybern.api.helpers.cloud import AGENT_ADDRESS_TYPES, CLOUD_SHUTDOWN, has_outdated_provider_id
 from kybern.api.types import Node
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.client import kinds
@@ -70,7 +70,7 @@ class CloudNodeController(Controller):
 
     async def _follow_machine(self, cloud: CloudProvider, node: Node) -> float | None:
         new = any(taint.key == CLOUD_UNINITIALIZED for taint in node.spec.taints)
-        if node.ready and not new and not _is_stopped(node):
+        if has_outdated_provider_id(node) or (node.ready and not new and not _is_stopped(node)):
             return None
         try:
             machine = await cloud.machine(node, node.spec.provider_id)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -25,11 +26,13 @@ from kybern.api.wellknown import TAINT_OUT_OF_SERVICE
 from kybern.config.new_cluster import new_cluster
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.findings import Finding, Ref
+from kybern.pb.v1 import cloud_pb2
 from kybern.struct import replace
 from master.apiserver.bootstrap.controller import api_slices
 from master.apiserver.bootstrap.master_leases import Address
 from master.apiserver.local_client import LocalClient
 from master.auth import users
+from master.controllers.cloud.provider import MachineGoneError
 from master.interface import User
 from tests.integration.control.findings import Checked
 from tests.integration.control.served import ServedWorld, serving
@@ -43,6 +46,10 @@ WAITS = {"key": CLOUD_UNINITIALIZED, "value": "true", "effect": "NoSchedule"}
 
 def at(address: str) -> dict[str, Any]:
     return {"status": {"addresses": [{"type": "InternalIP", "address": address}]}}
+
+
+def on_machine(uuid: str) -> dict[str, Any]:
+    return {"status": {"nodeInfo": {"systemUUID": uuid}}}
 
 
 class Cloud(Checked):
@@ -199,7 +206,7 @@ async def test_the_controller_deletes_only_nodes_that_it_has_identified_or_that_
         await cloud.world.join("new", taints=[WAITS])
         await cloud.controller.delete(resources.NODES, "new")
         await cloud.client.delete(resources.NODES, "n2")
-        await cloud.controller.patch(resources.NODES, "n1", {"spec": {"providerID": "c://n1"}})
+        await cloud.controller.patch(resources.NODES, "n1", {"spec": {"providerID": "c://n1", "taints": None}})
         await cloud.controller.delete(resources.NODES, "n1")
 
 
@@ -281,3 +288,71 @@ async def test_a_master_whose_node_the_cloud_has_deleted_is_to_be_removed():
         await asyncio.sleep(5)
         commands = {each.next.command for each in await cloud.findings(reasons.MASTER_DOWN)}
         assert commands == {"kybern cluster remove m2 --gone", "sudo systemctl start kybern-store kybern-master"}
+
+
+@pytest.mark.parametrize("spec", [{}, {"taints": None}, {"providerID": "c://mistyped"}])
+@virtual
+async def test_reports_about_a_node_that_the_cloud_has_not_initialized_count_for_nothing(spec):
+    async with in_cloud() as cloud:
+        first = await cloud.start_database()
+        await cloud.client.patch(resources.NODES, first, {"spec": spec})
+        await cloud.lose(first)
+        await cloud.report_off(first)
+        assert cloud.database_node() == first
+        with pytest.raises(StatusError, match="has not identified"):
+            await cloud.controller.delete(resources.NODES, first)
+
+
+@virtual
+async def test_switching_off_and_on_does_not_make_an_outdated_provider_id_count_again():
+    async with in_cloud() as cloud:
+        await cloud.initialize()
+        await cloud.agent("n1").patch(resources.NODES, "n1", {"metadata": {"annotations": {CLAIM: "{}"}}})
+        await cloud.agent("n1").patch(resources.NODES, "n1", at("10.0.0.7"), subresource="status")
+        await cloud.switch("")
+        await cloud.switch("external")
+        with pytest.raises(StatusError, match="has not identified"):
+            await cloud.controller.delete(resources.NODES, "n1")
+
+
+@pytest.mark.parametrize(("uuid", "moves"), [("first", True), ("second", False)])
+@virtual
+async def test_a_report_fences_a_node_only_while_it_is_on_the_same_machine(uuid, moves):
+    async with in_cloud() as cloud:
+        first = await cloud.start_database()
+        await cloud.agent(first).patch(resources.NODES, first, on_machine("first"), subresource="status")
+        await cloud.initialize()
+        await asyncio.sleep(5)
+        await cloud.agent(first).patch(resources.NODES, first, on_machine(uuid), subresource="status")
+        await cloud.lose(first)
+        await cloud.report_off(first)
+        assert (cloud.database_node() != first) == moves
+
+
+class OneMachine:
+    """A gRPC provider. It knows one machine for each node, until that is gone."""
+
+    is_gone = False
+
+    async def does(self) -> SimpleNamespace:
+        return SimpleNamespace(machines=True, routes=False)
+
+    async def machine(self, *_: object) -> cloud_pb2.GetMachineResponse:
+        if self.is_gone:
+            raise MachineGoneError
+        return cloud_pb2.GetMachineResponse(provider_id="c://first")
+
+
+@pytest.mark.parametrize(("uuid", "is_deleted"), [("first", True), ("second", False)])
+@virtual
+async def test_a_grpc_provider_deletes_no_node_that_another_machine_has_taken_over(uuid, is_deleted, monkeypatch):
+    provider = OneMachine()
+    monkeypatch.setattr("master.controllers.cloud.nodes.provider_of", lambda *_: provider)
+    async with in_cloud("unix:///nonexistent/cloud.sock") as cloud:
+        await cloud.agent("n1").patch(resources.NODES, "n1", on_machine("first"), subresource="status")
+        await cloud.initialize()
+        await asyncio.sleep(5)
+        await cloud.agent("n1").patch(resources.NODES, "n1", on_machine(uuid), subresource="status")
+        provider.is_gone = True
+        await cloud.lose("n1")
+        assert (cloud.node("n1") is None) == is_deleted

@@ -42,6 +42,7 @@ Ingress = list[dict[str, Any]]
 _WAITING = "waiting-for-load-balancer"
 # Custom values need a domain prefix.
 _TAKEN = "kybern.io/PortTaken"
+_REASON = "PortTaken"
 _REMEDY = "choose another one in spec.ports, or give load balancers addresses of their own (load_balancer_addresses)"
 
 
@@ -84,7 +85,10 @@ class LoadBalancerController(Controller):
     async def reconcile(self, key: Key) -> float | None:
         """Choose addresses, and write them if they changed."""
         service = self._services.get(key)
-        if service is None or self.context.cluster.has_external_cloud:
+        if service is None:
+            return None
+        if self.context.cluster.has_external_cloud:
+            await self._withdraw_outdated(service)
             return None
         cloud = self._cloud
         if cloud is not None and not (await cloud.does()).load_balancers:
@@ -104,6 +108,27 @@ class LoadBalancerController(Controller):
         elif self._bare.balances:
             await self._write(service, *self._bare_metal_ingress(service))
         return None
+
+    async def _withdraw_outdated(self, service: Service) -> None:
+        """Remove what this controller wrote before the cloud took over, and what is no longer true.
+
+        Nodes capture all traffic to a Service's addresses, and a removed node's address may be a stranger's by now.
+        """
+        if not is_ours(service) or not (entries := service.status.load_balancer.ingress):
+            return
+        of_nodes = {text for node in self._nodes.all() for text in node.serving_ips if text}
+        kept = [entry for entry in entries if entry.ip in of_nodes]
+        status: dict[str, Any] = {}
+        if self._bare.uses_nodes and 0 < len(kept) < len(entries):
+            status["loadBalancer"] = {"ingress": [_document(entry) for entry in kept]}
+        refusal = conditions.find(service.status.conditions, PORTS_ERROR)
+        if refusal is not None and refusal.reason == _REASON and not any(e.refused_ports() for e in entries):
+            others = conditions.without(service.status.conditions, PORTS_ERROR)
+            status["conditions"] = [conditions.to_document(c) for c in others] or None
+        if status:
+            # The cloud's controller may have written its address a moment ago.
+            patch = {"metadata": {"resourceVersion": service.metadata.resource_version}, "status": status}
+            await self.client.patch(resources.SERVICES, service.name, patch, service.namespace, subresource="status")
 
     def _bare_metal_ingress(self, service: Service) -> tuple[Ingress, str]:
         """The entries of the status, and which ports are not served, with the reason."""
@@ -159,7 +184,7 @@ class LoadBalancerController(Controller):
             return
         status: dict[str, Any] = {"loadBalancer": {"ingress": ingress or None}}
         if refused:
-            new_condition = Condition(type=PORTS_ERROR, status="True", reason="PortTaken", message=refused)
+            new_condition = Condition(type=PORTS_ERROR, status="True", reason=_REASON, message=refused)
             desired = conditions.with_condition(present.conditions, new_condition, self.clock.now())
             status["conditions"] = [conditions.to_document(c) for c in desired]
         elif old_condition is not None:
@@ -168,6 +193,11 @@ class LoadBalancerController(Controller):
         await self.client.patch(
             resources.SERVICES, service.name, {"status": status}, service.namespace, subresource="status"
         )
+
+
+def _document(entry: LoadBalancerIngress) -> dict[str, Any]:
+    ports = [{"port": p.port, "protocol": p.protocol} | ({"error": p.error} if p.error else {}) for p in entry.ports]
+    return {"ip": entry.ip, "ipMode": entry.ip_mode} | ({"ports": ports} if ports else {})
 
 
 def _facts(node: Node) -> object:

@@ -329,6 +329,32 @@ async def test_a_report_fences_a_node_only_while_it_is_on_the_same_machine(uuid,
         assert (cloud.database_node() != first) == moves
 
 
+@virtual
+async def test_a_load_balancer_that_waits_for_the_cloud_gives_up_the_address_of_a_removed_node():
+    async with in_cloud("") as cloud:
+        await cloud.client.create(resources.SERVICES, service("old", 8000), NAMESPACE)
+        await asyncio.sleep(2)
+        await cloud.switch("external")
+        await cloud.client.delete(resources.NODES, "n2")
+        await asyncio.sleep(5)
+        assert addresses(cloud.world, "old") == ["10.0.0.1"]
+
+
+@virtual
+async def test_a_conflict_about_a_port_of_the_nodes_ends_with_the_clouds_load_balancer():
+    async with in_cloud("") as cloud:
+        for name in ("first", "second"):
+            await cloud.client.create(resources.SERVICES, service(name, 8000), NAMESPACE)
+            await asyncio.sleep(2)
+        await cloud.switch("external")
+        balancer = {"loadBalancer": {"ingress": [{"ip": "203.0.113.9"}]}}
+        await cloud.controller.patch(
+            resources.SERVICES, "second", {"status": balancer}, NAMESPACE, subresource="status"
+        )
+        await asyncio.sleep(5)
+        assert cloud.client.read(resources.SERVICES, "second", NAMESPACE)["status"] == balancer
+
+
 class OneMachine:
     """A gRPC provider. It knows one machine for each node, until that is gone."""
 

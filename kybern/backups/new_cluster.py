@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from kybern.api import metadata, resources, wellknown
-from kybern.api.helpers import reboots, replication
+from kybern.api.helpers import cloud, reboots, replication
 from kybern.api.helpers.backups import backup_state, recovery, volume_backups, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import encode
@@ -104,7 +104,7 @@ class NewCluster:
         for key in [key for key in self.keys if key.startswith(_MACHINE_KEY_PREFIXES)]:
             self._remove(key)
         # Without the ConfigMap `backup-state`, the new cluster generates its own id.
-        for name in (recovery.BACKUPS, backup_state.NAME, reboots.NAME):
+        for name in (recovery.BACKUPS, backup_state.NAME, reboots.NAME, cloud.MASTER_NODES.name):
             self._remove(_system_key(resources.CONFIG_MAPS, name))
         for stored in (*self.all("endpoints"), *self.all("endpointslices")):
             service = (stored.metadata.get("labels") or {}).get(wellknown.LABEL_SERVICE_NAME, stored.name)

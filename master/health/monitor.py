@@ -244,7 +244,7 @@ class HealthMonitor:
         of_volumes = volumes.findings(self._replicated.kept.values(), {node.name for node in facts if node.ready})
         of_nodes = (*nodes.findings(facts, now), *nodes.unconfined(facts, self.settings))
         entry = self._server.lookup.cached(resources.CONFIG_MAPS, MASTER_NODES.namespace, MASTER_NODES.name)
-        master_nodes = decode(entry.raw, ConfigMap).data if entry is not None else {}
+        master_nodes = decode(entry.raw, ConfigMap).data if entry is not None and self.settings.cloud_provider else {}
         of_plane = (
             masters.with_cloud_report(finding, plane.hosts, master_nodes, facts)
             for finding in control_plane.findings(plane, now)

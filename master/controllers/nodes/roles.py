@@ -16,12 +16,14 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import machines
 from kybern.api.helpers.cloud import MASTER_NODES
 from kybern.api.syntax import ip
-from kybern.api.types import EndpointSlice, Node
+from kybern.api.types import ConfigMap, EndpointSlice, Node, decode
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.key import Key
 
 _OF_API = "of-api"
+# The queue key for the ConfigMap's entries of removed masters.
+_REMOVED = Key("", "")
 
 
 class NodeRoleController(Controller):
@@ -38,10 +40,12 @@ class NodeRoleController(Controller):
         self._slices.index(_OF_API, lambda s: [""] if _is_of_api(s) else [])
 
     def _of_slice(self, endpoint_slice: EndpointSlice) -> Iterable[Key]:
-        return [node.key for node in self._nodes.all()] if _is_of_api(endpoint_slice) else ()
+        return [_REMOVED, *(node.key for node in self._nodes.all())] if _is_of_api(endpoint_slice) else ()
 
     async def reconcile(self, key: Key) -> float | None:
         """Label a node that has a master's address."""
+        if key == _REMOVED and self.context.cluster.cloud_provider:
+            await self._forget_removed()
         node = self._nodes.get(key)
         if node is None:
             return None
@@ -64,6 +68,21 @@ class NodeRoleController(Controller):
             if error.reason != Reason.NOT_FOUND:
                 raise
             await self.client.create(maps, {"metadata": {"name": MASTER_NODES.name}, **entry}, MASTER_NODES.namespace)
+
+    async def _forget_removed(self) -> None:
+        """A later master may get a removed one's address, and never have a node."""
+        maps, (namespace, name) = resources.CONFIG_MAPS, MASTER_NODES
+        try:
+            noted = decode(await self.client.get(maps, name, namespace), ConfigMap)
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+            return
+        masters = self._masters()
+        removed = [node for node, address in noted.data.items() if ip.parse_address(address) not in masters]
+        if masters and removed:
+            patch = {"metadata": {"resourceVersion": noted.metadata.resource_version}, "data": dict.fromkeys(removed)}
+            await self.client.patch(maps, name, patch, namespace)
 
     def _masters(self) -> frozenset[ip.Address]:
         return machines.master_addresses(self._slices.indexed(_OF_API, ""))

@@ -355,6 +355,18 @@ async def test_a_conflict_about_a_port_of_the_nodes_ends_with_the_clouds_load_ba
         assert cloud.client.read(resources.SERVICES, "second", NAMESPACE)["status"] == balancer
 
 
+@virtual
+async def test_the_node_of_a_removed_master_is_forgotten():
+    async with in_cloud() as cloud:
+        (both,) = api_slices([Address("10.0.0.1", 6443)], ["10.0.0.1", "10.0.0.2"])
+        await cloud.client.create(resources.ENDPOINT_SLICES, both, NAMESPACE)
+        await asyncio.sleep(5)
+        (one,) = api_slices([Address("10.0.0.1", 6443)], ["10.0.0.1"])
+        await cloud.client.patch(resources.ENDPOINT_SLICES, one["metadata"]["name"], one, NAMESPACE)
+        await asyncio.sleep(5)
+        assert cloud.client.read(resources.CONFIG_MAPS, *reversed(MASTER_NODES))["data"] == {"n1": "10.0.0.1"}
+
+
 class OneMachine:
     """A gRPC provider. It knows one machine for each node, until that is gone."""
 

@@ -53,6 +53,7 @@ def test_nothing_of_the_original_machines_is_restored():
         stored("endpoints/default/kubernetes", "Endpoints"),
         stored("secrets/kube-system/bootstrap-token-abcdef", "Secret"),
         stored("configmaps/kube-system/backup-state", "ConfigMap"),
+        stored("configmaps/kube-system/kybern-master-nodes", "ConfigMap"),
         stored("jobs/shop/mail-1", "Job", owner=cron),
         stored("pods/shop/owned", "Pod", owner=cron, **running),
     ]

@@ -53,8 +53,9 @@ async def admit(pod: Pod, volumes: VolumeManager) -> None:
 
 def _is_cloud_controller(pod: Pod) -> bool:
     """The toleration alone would not tell, because network plugins have it too."""
-    is_named = any("cloud-controller-manager" in container.name for container in pod.spec.containers)
-    return is_named and any(toleration.key == CLOUD_UNINITIALIZED for toleration in pod.spec.tolerations)
+    is_named = any("cloud-controller-manager" in f"{each.name} {each.image}" for each in pod.spec.containers)
+    # A toleration without a key is for every taint.
+    return is_named and any(toleration.key in (CLOUD_UNINITIALIZED, "") for toleration in pod.spec.tolerations)
 
 
 async def _first_shared(pod: Pod, volumes: VolumeManager) -> Volume | None:

@@ -107,3 +107,16 @@ def test_a_clouds_controller_waits_during_a_drill_and_a_network_plugin_does_not(
         assert configuration(str(statuses), Ref("Pod", "controller")).reason == "Drill"
 
     scenario(tmp_path, steps)
+
+
+def test_a_clouds_controller_is_also_known_by_its_image_and_may_tolerate_everything(tmp_path, mounted):
+    async def steps(node):
+        store_settings(node, "drill: true")
+        node.start()
+        tolerations = [{"operator": "Exists"}]
+        for name, image in (("ccm", "linode/linode-cloud-controller-manager"), ("exporter", "node-exporter")):
+            node.pod(name, containers=[container(name) | {"image": image}], tolerations=tolerations)
+        await asyncio.sleep(30)
+        assert mounted == {"exporter"}
+
+    scenario(tmp_path, steps)

@@ -84,6 +84,8 @@ class KnownCluster:
     restore_id: str | None = None
     learned: tuple[str, ...] = ()
     is_fresh: bool = False
+    # Whether the last command has turned away from the context's server, and this one has not checked that server yet.
+    is_in_doubt: bool = False
     on_learn: Callable[[], None] = lambda: None
     # Is called with the URLs of the master that is left and of a ready one that takes its place.
     on_turn: Callable[[str, str], None] = lambda _left, _chosen: None
@@ -195,6 +197,8 @@ class Failover:
             NoMasterError: no master is left to ask.
         """
         failures: dict[str, StatusError] = {}
+        if self.known.is_in_doubt:
+            await self._shared(None, self._settle_doubt)
         while True:
             attempt = Attempt(self.known.current)
 
@@ -216,6 +220,16 @@ class Failover:
                 if not choice.server:
                     raise NoMasterError([*failures.values(), *choice.failures])
                 self._turn(choice, away_from=failures)
+
+    async def _settle_doubt(self) -> None:
+        """Check the context's server before it gets a request.
+
+        A kubeconfig goes on working long after its server was removed, and a drill may have that address by now. If no
+        other master is ready, the server is used after all, since a restored copy may have replaced the cluster.
+        """
+        if len(self._servers) > 1:
+            await self._is_replaced(self._access.server, only_by_ready=True)
+        self.known.is_in_doubt = False
 
     async def read(self, server: str, piece: Coroutine[Any, Any, T]) -> T:
         """Wait for the next piece of a stream. Raises NoAnswerError when its master is lost."""
@@ -252,7 +266,7 @@ class Failover:
                 return
             silence = min(2 * silence, _STREAM_SILENCE)
 
-    async def _is_replaced(self, server: str) -> bool:
+    async def _is_replaced(self, server: str, *, only_by_ready: bool = False) -> bool:
         """Probe a silent master, and turn to a better one if there is one."""
         own = asyncio.create_task(self._is_ready(server))
         try:
@@ -260,7 +274,8 @@ class Failover:
             if _rank(own) == _READY:
                 return False
             choice = await self._best_except([server])
-            if not choice.server or _rank(own) >= (_READY if choice.is_ready else _ANSWERS):
+            is_candidate = choice.is_ready if only_by_ready else bool(choice.server)
+            if not is_candidate or _rank(own) >= (_READY if choice.is_ready else _ANSWERS):
                 return False
             self._turn(choice, away_from=[server])
             return True
@@ -308,13 +323,14 @@ class Failover:
     async def _is_ready(self, server: str) -> bool:
         """Probe a master. Raises StatusError if it does not answer, or belongs to another cluster."""
         is_ready, headers = await self._probe(server)
-        if server == self._access.server and not self.known.is_fresh:
+        if server == self._access.server and not (self.known.is_fresh or self.known.is_in_doubt):
             # The user has chosen this server, so its cluster is the right one.
             return is_ready
         # Legacy (0.5.0): its masters do not name their restore, so the kubeconfig's word has to do.
         is_vouched_for = HEADER_RESTORE not in headers and server in self._named
         if not is_vouched_for and _restore_id_in(headers) != restore_id_of(self._access):
-            raise NoAnswerError(f"the API at {server} belongs to another cluster with the same CA")
+            remedy = "if you mean to use that one, get a new kubeconfig"
+            raise NoAnswerError(f"the API at {server} belongs to another cluster with the same CA ({remedy})")
         return is_ready
 
     async def _shared(self, key: Hashable, begin: Callable[[], Coroutine[Any, Any, T]]) -> T:

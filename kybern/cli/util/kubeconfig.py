@@ -91,12 +91,13 @@ def _remember_masters(access: Access, known: KnownCluster) -> None:
         file = cache_folder() / "masters" / key.hexdigest()[:32]
     except RuntimeError:
         return
-    with contextlib.suppress(OSError, msgspec.MsgspecError):
-        known.restore_id, known.learned = msgspec.json.decode(file.read_bytes(), type=tuple[str, tuple[str, ...]])
-    remembered = known.restore_id, known.learned
+    with contextlib.suppress(OSError, ValueError, msgspec.MsgspecError):
+        saved = msgspec.json.decode(file.read_bytes(), type=tuple[str, tuple[str, ...], bool])
+        known.restore_id, known.learned, known.is_in_doubt = saved
+    remembered = known.restore_id, known.learned, known.is_in_doubt
 
     def save() -> None:
-        if (told := (known.restore_id, known.learned)) != remembered:
+        if (told := (known.restore_id, known.learned, known.current != access.server)) != remembered:
             with contextlib.suppress(OSError):
                 atomic_file.write(file, msgspec.json.encode(told))
 

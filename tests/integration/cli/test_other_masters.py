@@ -17,7 +17,7 @@ from kybern.admin.users.tokens import kubeconfig_for
 from kybern.api import errors
 from kybern.api.wellknown import HEADER_MASTERS, HEADER_RESTORE, NOT_RESTORED
 from kybern.cli.util.kubeconfig import load_access
-from kybern.client._failover import Failover, known_cluster, restore_id_of
+from kybern.client._failover import Effect, Failover, NoAnswerError, known_cluster, restore_id_of
 from kybern.client.kubeconfig import Access, read_access
 from kybern.client.rest import Api
 from tests.ports import free_port
@@ -144,6 +144,45 @@ def test_a_command_remembers_the_masters_that_its_kubeconfig_lacks(tmp_path, mon
 
     command("shop").learn({HEADER_RESTORE: NOT_RESTORED, HEADER_MASTERS: "192.0.2.2:6443"})
     assert [command(each).known.learned for each in ("shop", "drill")] == [("https://192.0.2.2:6443",), ()]
+
+
+def test_a_damaged_list_of_masters_is_ignored(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    file = kubeconfig_with(tmp_path, ["shop"])
+    first = Failover(load_access(file, "shop", tmp_path / "no host"), AsyncMock())
+    first.learn({HEADER_RESTORE: NOT_RESTORED, HEADER_MASTERS: "192.0.2.2:6443"})
+    (saved,) = tmp_path.glob("kybern/masters/*")
+    saved.write_bytes(saved.read_bytes().replace(b"192", b"\xff"))
+    assert known_cluster(load_access(file, "shop", tmp_path / "no host")).learned == ()
+
+
+@pytest.mark.parametrize(
+    ("restores", "receiver"),
+    [
+        pytest.param({"shop": "drill", "shop/m2": NOT_RESTORED}, "shop/m2", id="a drill has got its address"),
+        pytest.param({"shop": NOT_RESTORED, "shop/m2": NOT_RESTORED}, "shop", id="it is back"),
+        pytest.param({"shop": "copy"}, "shop", id="a copy has replaced the cluster"),
+    ],
+)
+async def test_a_master_that_the_last_command_has_left_is_checked_first(tmp_path, monkeypatch, restores, receiver):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    file = kubeconfig_with(tmp_path, ["shop", "shop/m2"])
+
+    async def command(answering):
+        async def probe(server):
+            if (restore := answering.get(server.removeprefix("https://"))) is None:
+                raise NoAnswerError("it is off")
+            return True, {HEADER_RESTORE: restore, HEADER_MASTERS: "shop/m2"}
+
+        async def send(attempt):
+            failover.learn((await probe(attempt.server))[1])
+            return attempt.server
+
+        failover = Failover(load_access(file, "shop", tmp_path / "no host"), probe)
+        return await failover.run(send, Effect.WRITE)
+
+    await command({"shop/m2": NOT_RESTORED})
+    assert await command(restores) == f"https://{receiver}"
 
 
 def test_a_colleague_gets_all_masters_and_the_restore_from_the_context_of_one_master(tmp_path):

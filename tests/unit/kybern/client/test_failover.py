@@ -148,6 +148,13 @@ async def test_a_restored_copy_at_the_address_of_a_master_gets_no_request():
 
 
 @virtual
+async def test_a_kubeconfig_that_does_not_name_the_restore_is_told_the_remedy():
+    with pytest.raises(NoMasterError) as raised:
+        await Cluster(off(), Master(restore="copy")).ask()
+    assert "get a new kubeconfig" in raised.value.failures[-1].message
+
+
+@virtual
 async def test_a_restored_cluster_does_not_turn_to_its_original():
     cluster = Cluster(off(), Master(), Master(probed=0.5, restore="copy"))
     cluster.failover.known.noted_restore_id = "copy"

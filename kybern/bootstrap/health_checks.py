@@ -68,6 +68,8 @@ class Health:
 
     state: str
     problem: str = ""
+    # Whether its machine has answered no packet at all.
+    is_off: bool = False
 
     @property
     def serves(self) -> bool:
@@ -201,7 +203,7 @@ def channel(address: str, tls: Tls) -> grpc.aio.Channel:
 async def health(address: str, tls: Tls) -> Health:
     """Query a daemon's health service."""
     async with channel(address, tls) as connection:
-        return await unless_off(address, health_over(connection)) or Health("Down", "no answer in time")
+        return await unless_off(address, health_over(connection)) or Health("Down", "no answer in time", is_off=True)
 
 
 async def health_over(connection: grpc.aio.Channel) -> Health:

@@ -45,9 +45,13 @@ async def _is_off(address: str, asking: asyncio.Task[Any]) -> bool:
             if asking.done() or outcomes.poll(0):
                 return False
             if left:
-                attempt = attempts.enter_context(
-                    socket.socket(socket.AF_INET6 if host.version == 6 else socket.AF_INET)
-                )
+                try:
+                    attempt = attempts.enter_context(
+                        socket.socket(socket.AF_INET6 if host.version == 6 else socket.AF_INET)
+                    )
+                except OSError:
+                    # With hundreds of silent nodes, the attempts use up the file descriptors.
+                    return False
                 attempt.setblocking(False)
                 if attempt.connect_ex((str(host), int(port))) != errno.EINPROGRESS:
                     return False

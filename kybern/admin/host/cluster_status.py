@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 from pathlib import Path
 
 import msgspec
@@ -45,8 +46,9 @@ async def gather_status(folder: Path) -> ClusterStatus:
     """Query every daemon that this host has credentials for. The findings are those that nodes have published."""
     file = current_cluster(folder)
     api, store = credentials(folder)
+    healths = asyncio.gather(*(health_checks.health(f"{a}:{file.ports.grpc}", api) for a in file.members.values()))
     (stores, alarms), masters, (nodes, findings) = await asyncio.gather(
-        _stores(file, store), _masters(file, api), _nodes(file, api)
+        _stores(file, store), _masters(file, api, healths), _nodes(file, api, healths)
     )
     daemons = [*stores, *masters, *(nodes or [])]
     serving = [row.address for row in masters if row.state == "Serving"]
@@ -155,9 +157,9 @@ async def _stores(file: ClusterFile, tls: Tls | None) -> tuple[list[DaemonRow], 
     return rows, {alarm for status in statuses.values() if status is not None for alarm in status.alarms}
 
 
-async def _masters(file: ClusterFile, tls: Tls) -> list[DaemonRow]:
+async def _masters(file: ClusterFile, tls: Tls, of_masters: Awaitable[list[Health]]) -> list[DaemonRow]:
     addresses = {n: f"{a}:{file.ports.grpc}" for n, a in file.members.items()}
-    healths = await asyncio.gather(*(health_checks.health(a, tls) for a in addresses.values()))
+    healths = await of_masters
     serving = [a for a, h in zip(addresses.values(), healths, strict=True) if h.serves]
     leader = health_checks.holder_name(await health_checks.lease_holder(serving, tls), list(addresses))
     versions = await asyncio.gather(
@@ -176,7 +178,9 @@ async def _master_version(host: str, port: int, tls: Tls, health: Health) -> str
     return "" if health.state == "Down" else await asyncio.to_thread(health_checks.master_version, host, port, tls)
 
 
-async def _nodes(file: ClusterFile, tls: Tls) -> tuple[list[DaemonRow] | None, list[Finding]]:
+async def _nodes(
+    file: ClusterFile, tls: Tls, of_masters: Awaitable[list[Health]]
+) -> tuple[list[DaemonRow] | None, list[Finding]]:
     masters = [f"{a}:{file.ports.grpc}" for a in file.members.values()]
     nodes = await health_checks.list_nodes(masters, tls)
     if nodes is None:
@@ -184,7 +188,11 @@ async def _nodes(file: ClusterFile, tls: Tls) -> tuple[list[DaemonRow] | None, l
     healths = await asyncio.gather(*(_node_health(n.address, tls) for n in nodes))
     # A Node that is ready has a connection to a master, even if its address leads nowhere from here.
     hidden = [n for n, health in zip(nodes, healths, strict=True) if n.ready and n.address and health.state == "Down"]
-    tunnelled = await _health_through_tunnels(hidden, masters, tls)
+    # But a lost node counts as ready for some seconds, and each master would wait in vain for its tunnel. Every host
+    # reaches the masters directly, so a master that answers no packet is off, and so is the node on its machine.
+    off = {host for host, health in zip(file.members.values(), await of_masters, strict=True) if health.is_off}
+    hidden = [node for node in hidden if split(node.address)[0] not in off]
+    tunnelled = await _health_through_tunnels(hidden, [a for a in masters if split(a)[0] not in off], tls)
     rows = []
     for node, direct in zip(nodes, healths, strict=True):
         health, detail = (tunnelled[node.name], "through a tunnel") if node.name in tunnelled else (direct, "")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import socket
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -32,7 +33,9 @@ from kybern.pb.v1 import objects_pb2, objects_pb2_grpc
 from kybern.reasons import FindingReason
 from kybern.rpc.server import RpcServer
 from master.apiserver.server import ApiServer
+from master.connected_nodes import ConnectedNodes
 from master.health.monitor import HealthMonitor
+from master.tunnels import Tunnels
 from tests.integration.rest.serving import serve
 from tests.integration.store.group import Relay
 from tests.ports import free_port
@@ -57,11 +60,11 @@ class Maintenance(maintenance_pb2_grpc.MaintenanceServicer):
 class Objects(objects_pb2_grpc.ObjectsServicer):
     """One node, and a Lease that the master m1 holds."""
 
-    def __init__(self, agent_port: int, ready: str) -> None:
+    def __init__(self, agent_port: int, ready: str, host: str = "127.0.0.1") -> None:
         self._node = {
             "metadata": {"name": "n1"},
             "status": {
-                "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "127.0.0.1"}],
+                "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": host}],
                 "conditions": [{"type": "Ready", "status": ready}],
                 "daemonEndpoints": {"kubeletEndpoint": {"Port": agent_port}},
             },
@@ -70,7 +73,8 @@ class Objects(objects_pb2_grpc.ObjectsServicer):
     async def Get(  # noqa: N802
         self, request: objects_pb2.GetRequest, context: Context
     ) -> objects_pb2.Object:
-        assert (request.namespace, request.name) == ("kube-system", "kybern-controllers")
+        if (request.namespace, request.name) != ("kube-system", "kybern-controllers"):
+            await context.abort(grpc.StatusCode.NOT_FOUND)
         return objects_pb2.Object(json=json.dumps({"spec": {"holderIdentity": "m1"}}).encode())
 
     async def List(  # noqa: N802
@@ -278,3 +282,24 @@ def test_only_the_clusters_own_faults_stop_an_upgrade(reason: str, about: Ref, s
         "kybern", [], findings=[Finding(FindingReason(reason), "It is broken.", Next("Look"), about)]
     )
     assert obstacles(status) == (["It is broken"] if stops else [])
+
+
+@pytest.mark.parametrize(("is_off", "tunnels_asked"), [(True, 0), (False, 1)])
+async def test_no_tunnel_is_awaited_from_the_node_of_a_master_that_is_off(first, is_off, tunnels_asked, monkeypatch):
+    monkeypatch.setattr("master.tunnels.CONNECT_TIMEOUT", 0.1)
+    file, config, port = read_cluster(first), load(first / "master.yaml", MasterConfig), free_port()
+    members, ports = {"m2": "127.0.0.2", **file.members}, Ports(file.ports.rest, file.ports.grpc, free_port())
+    (first / "cluster.yaml").write_bytes(encode_config(ClusterFile(file.endpoint, members, file.cluster, ports)))
+    master, nodes, asked = RpcServer(f"127.0.0.1:{ports.grpc}", config.tls, []), ConnectedNodes(), []
+    objects_pb2_grpc.add_ObjectsServicer_to_server(Objects(port, "True", "127.0.0.2"), master.grpc)  # type: ignore[abstract]
+    Tunnels(nodes, config.client_tls, list).serve(master)
+    async with contextlib.AsyncExitStack() as stack:
+        # With a full backlog, Linux drops each SYN. A firewall does that to the agent's port only.
+        for silent in (port, ports.grpc, ports.store) if is_off else (port,):
+            stack.enter_context(socket.create_server(("127.0.0.2", silent), backlog=0))
+            stack.enter_context(socket.create_connection(("127.0.0.2", silent)))
+        stack.enter_context(nodes.attached("n1", asked.append))
+        await master.start()
+        stack.push_async_callback(master.stop, 0)
+        assert states(await gather_status(first))["node n1"] == ("Down", False)
+    assert len(asked) == tunnels_asked

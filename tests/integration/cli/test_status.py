@@ -290,7 +290,8 @@ async def test_no_tunnel_is_awaited_from_the_node_of_a_master_that_is_off(first,
     file, config, port = read_cluster(first), load(first / "master.yaml", MasterConfig), free_port()
     members, ports = {"m2": "127.0.0.2", **file.members}, Ports(file.ports.rest, file.ports.grpc, free_port())
     (first / "cluster.yaml").write_bytes(encode_config(ClusterFile(file.endpoint, members, file.cluster, ports)))
-    master, nodes, asked = RpcServer(f"127.0.0.1:{ports.grpc}", config.tls, []), ConnectedNodes(), []
+    master, nodes = RpcServer(f"127.0.0.1:{ports.grpc}", config.tls, []), ConnectedNodes()
+    asked: list[str] = []
     objects_pb2_grpc.add_ObjectsServicer_to_server(Objects(port, "True", "127.0.0.2"), master.grpc)  # type: ignore[abstract]
     Tunnels(nodes, config.client_tls, list).serve(master)
     async with contextlib.AsyncExitStack() as stack:

@@ -352,7 +352,7 @@ async def test_a_conflict_about_a_port_of_the_nodes_ends_with_the_clouds_load_ba
             resources.SERVICES, "second", {"status": balancer}, NAMESPACE, subresource="status"
         )
         await asyncio.sleep(5)
-        assert cloud.client.read(resources.SERVICES, "second", NAMESPACE)["status"] == balancer
+        assert (cloud.client.read(resources.SERVICES, "second", NAMESPACE) or {})["status"] == balancer
 
 
 @virtual
@@ -364,7 +364,8 @@ async def test_the_node_of_a_removed_master_is_forgotten():
         (one,) = api_slices([Address("10.0.0.1", 6443)], ["10.0.0.1"])
         await cloud.client.patch(resources.ENDPOINT_SLICES, one["metadata"]["name"], one, NAMESPACE)
         await asyncio.sleep(5)
-        assert cloud.client.read(resources.CONFIG_MAPS, *reversed(MASTER_NODES))["data"] == {"n1": "10.0.0.1"}
+        noted = cloud.client.read(resources.CONFIG_MAPS, *reversed(MASTER_NODES)) or {}
+        assert noted["data"] == {"n1": "10.0.0.1"}
 
 
 class OneMachine:

@@ -78,6 +78,10 @@ async def conflicts(
         return unchecked
     blocks = Weight.DIFFERENCE if force else Weight.BLOCKS
     notes = [note for service, port in ports for note in _about_port(service, port, others, blocks)]
+    if others.settings.has_external_cloud:
+        text = "the cloud makes a load balancer for them, which you pay for, and which is usually public"
+        balanced = (service for service, _ in ports if service.spec.type == "LoadBalancer")
+        notes += (Note(service.spec.selector[naming.SERVICE], "ports", text, Weight.DATA) for service in balanced)
     notes += [note for ingress in ingresses for note in _about_host(ingress, others, blocks, state.record.original)]
     return list(dict.fromkeys(notes))
 

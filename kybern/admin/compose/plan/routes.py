@@ -214,7 +214,7 @@ def _gap_of(new: Document, present: Document, *, is_held: bool) -> str:
         return "stops before its successor starts this once, so {} fail meanwhile. Set the site's `maintenance` first"
     has_check = any("readinessProbe" in each for each in containers_of(new))
     has_pause = is_held or any("preStop" in each.get("lifecycle", ()) for each in containers_of(present))
-    cures = ["a `healthcheck`"] * (not has_check) + [f"`{_PAUSE}`"] * (not has_pause)
+    cures = [cure for cure, is_there in (("a `healthcheck`", has_check), (f"`{_PAUSE}`", has_pause)) if not is_there]
     if cures and _ports(new):
         return f"is replaced, and a few {{}} may fail. Later updates fail none if it has {' and '.join(cures)}"
     return ""

@@ -43,7 +43,7 @@ def plan_down(
     keeps_history = options.policy.deletes_like_compose and deletion.keeps_data
     # Many projects are updated with `down` and `up`, and many people type `down` when an update has failed.
     if keeps_history and not options.volumes:
-        operations.note("for a later --rollback", TakenDown())
+        operations.note("for a later --rollback", TakenDown(set(state.owned)))
         kept = state.history.needs | {secret_name(state.project, slot) for slot in (*state.history.entries, EARLIER)}
     _delete_rest(operations, state, deletion, kept)
     namespace = ("Namespace", state.namespace)

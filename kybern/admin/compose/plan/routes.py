@@ -65,7 +65,7 @@ def plan_switch(goal: Goal, changed: Collection[str], ending: Collection[str]) -
             moves[before.service].add((before.port, after.port))
         if not after.leads_to_pods:
             # Maintenance that begins with an update must be in force before the first pod stops.
-            switch.changes_at_once |= bool(changed)
+            switch.changes_at_once |= before.leads_to_pods and bool(changed)
         elif text := _inevitable_gap(before, after, goal, ending):
             switch.warnings.append(text)
         elif _is_ready_for(before, after, old, running, ending):
@@ -101,10 +101,10 @@ def plan_switch(goal: Goal, changed: Collection[str], ending: Collection[str]) -
 
 
 def _successions(old: Sequence[StoredRoute], new: Sequence[StoredRoute]) -> Iterator[tuple[StoredRoute, StoredRoute]]:
-    """Yield the old and the new route of each place at which visitors reach a service now, and that keeps a route."""
+    """Yield the old and the new route of each place that has a route to a service now, and that keeps one."""
     for place in dict.fromkeys(each.place for each in (*old, *new)):
         before, after = route_for(place, old), route_for(place, new)
-        if before and after and before.leads_to_pods:
+        if before and after and before.port and not before.is_redirect:
             yield before, after
 
 

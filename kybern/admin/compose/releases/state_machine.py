@@ -63,7 +63,7 @@ from typing import ClassVar
 
 from kybern import struct
 from kybern.admin.compose.cluster.history import Backups, Entry, History, Phase
-from kybern.admin.compose.cluster.objects import images_of, services_of
+from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of, services_of
 from kybern.admin.compose.cluster.revisions import MAX_PACKED_BYTES, Revision, Stamp
 from kybern.admin.compose.cluster.slots import CURRENT, EARLIER, PREVIOUS, WAY_BACK
 from kybern.admin.compose.ownership import Document
@@ -218,14 +218,21 @@ class Returned(Event):
 
 @dataclass(frozen=True)
 class TakenDown(Event):
-    """Notes that the workloads of the last apply are gone."""
+    """Notes that the workloads of the last apply are gone. From then on, only its entry says how they were reached."""
 
+    # The project's objects before `down`. The entry loses its other Ingresses, which somebody has deleted by hand.
+    present: Collection[ObjectName]
     description = "the project would be recorded as down"
 
     def after(self, history: History) -> History:
-        if history.current == Entry():
+        current = history.current
+        if current == Entry():
             return history
-        return replace(history, current=replace(history.current, is_down=True, stamps={}))
+        if (revision := current.revision) and current.has_succeeded and not current.is_down:
+            shared = [each for each in revision.shared if each["kind"] != "Ingress" or name_of(each) in self.present]
+            if len(shared) < len(revision.shared):
+                current = replace(current, packed=struct.replace(revision, shared=shared).pack())
+        return replace(history, current=replace(current, is_down=True, stamps={}))
 
 
 def _push(history: History, entry: Entry) -> History:

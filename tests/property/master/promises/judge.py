@@ -40,6 +40,8 @@ class Judge:
         # By namespace, the rows that its database was last seen to have, and the backup that its owner keeps.
         self._rows = dict[str, set[str]]()
         self.pins = dict[str, str]()
+        # The services of which a killed `up` has said that its file opens them. The next command may finish that.
+        self._announced = set[tuple[str, str]]()
         # The product shows a note only once.
         self._knows_way_around = False
 
@@ -102,11 +104,17 @@ class Judge:
             if applied is not None and outcome.says(_MAINTENANCE_ENDS) and view.lists_removed_user(BY_HAND):
                 # The administrator's own list has that user, and only the maintenance page has hidden that.
                 gains = {each for each in gains if each.who != "a removed user"}
+            if (view.namespace, role) in self._announced and outcome.says(_OPENED):
+                gains = ()
             for gained in sorted(gains, key=lambda each: (each.who != "a stranger", each)):
                 if why := _why_wrong(gained, applied, had_password, outcome, self._knows_way_around):
                     self.violate("access", operation, f"{gained.who} gets {gained.page} of {role}{why}")
                     break
             known[role] = Known(own, frozenset(page for each, page in passwords if each == role))
+        if outcome.was_killed and applied is not None:
+            self._announced |= {(view.namespace, role) for role in known if outcome.says(f"{role} {_OPENED}")}
+        elif outcome.has_succeeded and outcome.says(_OPENED, "changed", "created"):
+            self._announced.clear()
         for rule in sorted(View(outcome.states[0], view.namespace).rules - view.rules)[:1]:
             self.violate("access", operation, f"the namespace has lost {rule}")
 

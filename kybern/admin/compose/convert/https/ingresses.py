@@ -32,6 +32,7 @@ class StoredRoute(NamedTuple):
     place: Place
     service: str
     port: int
+    is_redirect: bool
     # False for a redirect, and for a site in maintenance.
     leads_to_pods: bool
     # The annotations that keep somebody out.
@@ -44,11 +45,12 @@ def routes_in(objects: Iterable[Document]) -> list[StoredRoute]:
     for ingress in (each for each in objects if each["kind"] == "Ingress"):
         annotations = ingress["metadata"].get("annotations", {})
         port = _rule(ingress)[1].get("backend", {}).get("service", {}).get("port", {}).get("number", 0)
-        leads_to_pods = bool(port) and REDIRECT not in annotations and not in_maintenance(annotations)
+        is_redirect = REDIRECT in annotations
+        leads_to_pods = bool(port) and not is_redirect and not in_maintenance(annotations)
         keys = (keys[0] for keys in RESTRICTIONS.values() if keys[0] in annotations)
         restrictions = frozenset((key, annotations[key]) for key in keys)
-        name = ingress["metadata"]["name"]
-        routes.append(StoredRoute(name, place_of(ingress), backend_of(ingress), port, leads_to_pods, restrictions))
+        name, place, service = ingress["metadata"]["name"], place_of(ingress), backend_of(ingress)
+        routes.append(StoredRoute(name, place, service, port, is_redirect, leads_to_pods, restrictions))
     return sorted(routes, key=lambda route: (not route.place.exact, -len(route.place.path)))
 
 

@@ -19,7 +19,7 @@ REFUSED = {
         "images": "`kybern compose ps` shows them",
         "kill": f"{_NO_SIGNALS}; use `kybern compose stop -t 0`, or `kybern compose exec SERVICE kill -HUP 1`",
         **dict.fromkeys(("pause", "unpause"), f"{_NO_SIGNALS}; use `kybern compose stop` and `start`"),
-        "port": "a published port answers on every node; `kybern compose ps` shows the ports",
+        "port": "a published port answers on every node, or on a cloud's load balancer; `kybern compose ps` shows them",
         **dict.fromkeys(("publish", "push"), _BY_DOCKER),
         "scale": "use `kybern compose up -d --scale SERVICE=NUMBER`",
         "top": "use `kybern compose exec SERVICE ps`",

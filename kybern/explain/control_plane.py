@@ -172,7 +172,10 @@ def _absent(plane: ControlPlane, *, has_leader: bool) -> Iterator[Finding]:
     last = (
         " If one more member of the store fails, the cluster stops." if working == len(plane.members) // 2 + 1 else ""
     )
-    down = {name for name, report in plane.masters.items() if report is None and name not in plane.registered}
+    # A master stays registered for some seconds after a power cut. A silent member of the store shows that cut at once.
+    silent = {name for name, status in plane.members.items() if status is None and plane.answering}
+    unheard = {name for name, report in plane.masters.items() if report is None}
+    down = {name for name in unheard if name not in plane.registered or name in silent}
     for name, report in plane.masters.items():
         about = Ref(MASTER, name)
         if name in down and plane.members.get(name, True) is None:

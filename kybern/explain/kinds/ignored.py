@@ -30,7 +30,7 @@ EVENT_REASONS = {
     reasons.FAILED_MIGRATION: "Correct or delete the object that cannot be rewritten",
     reasons.OWNER_REF_INVALID_NAMESPACE: "Correct its ownerReferences",
     reasons.POWER_OFF_FAILED: "Correct the power-off hook in master.yaml",
-    reasons.PROXY_SERVICE_INVALID: "Correct the Service",
+    reasons.PROXY_SERVICE_INVALID: "Correct the Service's manifest and apply it. To see the Service as it is",
 }
 
 

@@ -208,6 +208,8 @@ def _without_selector(world: ClusterState, service: Service, about: Ref) -> Diag
     if service.key == PROXY_SERVICE:
         if service.spec.type == "LoadBalancer" and not service.status.load_balancer.ingress:
             return _no_address(world, service, about)
+        if not number:
+            return waiting(about, "leads to no Ingress proxy, so health checks fail; the first Ingress starts them")
         return fine(about, f"leads to the Ingress proxy of {count(number, 'node')}")
     if number:
         return fine(

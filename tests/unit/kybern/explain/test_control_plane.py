@@ -59,6 +59,10 @@ CASES = {
     "a machine is off": (plane({"b": None}, {"b": None}), ["Critical MasterDown master/b"]),
     "a master has stopped": (plane({"b": None}), ["Critical MasterDown master/b"]),
     "a live master is silent": (plane({"b": None}, registered=frozenset("abc")), ["Unknown NotChecked master/b"]),
+    "a power cut just now": (
+        plane({"b": None}, {"b": None}, registered=frozenset("abc")),
+        ["Critical MasterDown master/b"],
+    ),
     "a member has stopped": (plane(members={"b": None}), ["Critical StoreMemberDown storemember/b"]),
     "a member's data is gone": (member_b(disk_errno=errno.ENOENT), ["Critical StoreDataGone storemember/b"]),
     "a member is cut off": (plane(members={"b": LEADERLESS}), ["Critical StoreMemberCutOff storemember/b"]),

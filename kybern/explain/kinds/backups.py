@@ -111,7 +111,7 @@ def lost_without_backup(claim: AnyObject, node: str) -> Finding | None:
     )
     text = (
         f"If the disk still exists, join its machine as {node} again. "
-        "Only to accept the loss and start empty, delete the claim and then its pods"
+        "Only to accept the loss and start empty, delete the claim and its pods, and apply the project again"
     )
     step = Next(text, kubectl(claim.namespace, "delete", "pvc", argument(claim.name)))
     return Finding(reasons.VOLUME_NODE_DELETED, cause, step, ref(claim, "PersistentVolumeClaim"))

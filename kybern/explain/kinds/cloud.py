@@ -28,7 +28,11 @@ def of_node(node: Node, now: datetime) -> Iterator[Finding]:
             f"Node {node.name} has waited {ago(since, now)} for the cloud's controller, and {effect}. "
             f"The controller must run, and find a machine named {node.name} with the address {node.internal_ip}."
         )
-        step = Next("Install the cloud's controller, or read its pod's log", "kubectl get pods -n kube-system")
+        step = Next(
+            "Read the log of the cloud's controller, or install that. If the machine has another name in the cloud, "
+            "set the Node's spec.providerID",
+            "kubectl get pods -n kube-system",
+        )
         yield Finding(reasons.NODE_AWAITS_CLOUD, cause, step, about, severity=Severity.WARNING)
     if cloud.has_outdated_provider_id(node):
         cause = (

@@ -85,7 +85,7 @@ _RULES: Mapping[str, tuple[FindingReason, str, str]] = {
     ),
     "node(s) didn't match PersistentVolume's node affinity": (
         VOLUME_ELSEWHERE, "its volume is on a node where it cannot run",
-        "The volume's node must be ready, uncordoned, and have room for what the pod asks",
+        "The volume's node must exist, be ready, and fit what the pod asks for. An administrator sees it with",
     ),
     "node(s) didn't find available persistent volumes to bind": (
         NO_VOLUME, "no free volume fits its claim",
@@ -269,7 +269,9 @@ def _by_message(message: str, where: Ref) -> Finding:
             return Finding(NO_ROOM, cause, set_in(where, step, "resources", f"--requests={name}=AMOUNT"))
         for beginning, (reason, cause, step) in _RULES.items():
             if text.startswith(beginning):
-                return Finding(reason, f"No node can run the pod: {cause}.", edit(where, step))
+                # This user cannot see the volume's node, which may be gone. No edit of the pod would help then.
+                action = Next(step, "kybern status") if reason == VOLUME_ELSEWHERE else edit(where, step)
+                return Finding(reason, f"No node can run the pod: {cause}.", action)
     return Finding(
         UNSCHEDULABLE, f"No node can run the pod: {_told(message)}.", edit(where, "Relax what the pod asks for")
     )

@@ -250,6 +250,9 @@ def _no_address(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
         return waiting(about, "answers inside the cluster, and waits for an external address")
     cause = f"The Service's load balancer has no address: {sentence(event.message.removeprefix('no address: '))}."
     step = Next("See which addresses are in use", "kubectl get services -A")
+    if event.reason == "SyncLoadBalancerFailed":
+        line = kubectl(service.namespace, "describe", "service", service.name)
+        step = Next("Correct what the cloud refuses. Its controller tries again, and reports here", line)
     return broken(about, "has no external address", Finding(reasons.NO_LOAD_BALANCER, cause, step))
 
 

@@ -231,7 +231,7 @@ def test_one_load_balancer_serves_the_sites_with_the_visitors_address(site: Site
     cluster.until(lambda: [each for each in site.aws.load_balancers() if len(each.instances) == 3], "it has all nodes")
     (balancer,) = site.aws.load_balancers()
     cluster.until(
-        lambda: balancer.name in shell(cluster, typed("kubectl get ingress")).stdout, "the Ingress has its name"
+        lambda: balancer.name in shell(cluster, typed("kubectl get ingress -A")).stdout, "the Ingress has its name"
     )
     site.stack.enter_context(site.aws.carrying(site.aws.load_balancers()[0], site.folder))
     cluster.until(lambda: {site.visit() for _ in range(9)} == {subnet.machine}, "the site sees the visitor's address")

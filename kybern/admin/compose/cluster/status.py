@@ -23,6 +23,8 @@ from kybern.findings import Finding
 from kybern.formatting import several
 
 STATUS_KINDS = (*WORKLOADS, "Service", "Ingress")
+# The finalizer that a cloud's controller gives each Service whose load balancer it makes.
+_OF_A_CLOUD = "service.kubernetes.io/load-balancer-cleanup"
 _MAX_WAYS_IN = 20
 
 
@@ -127,16 +129,24 @@ def _published_ports(service: str, addresses: Sequence[Document]) -> list[str]:
         is_published = not is_inner or docker_network.LOCALHOST in address["metadata"].get("annotations", ())
         if is_published and spec.get("selector", {}).get(naming.SERVICE) == service:
             host, outer = "127.0.0.1:" if is_inner else "", "nodePort" if spec["type"] == "NodePort" else "port"
-            unserved = _unserved_ports(address)
+            unserved, host = _unserved_ports(address), _balancer_of(address) or host
             for port in spec["ports"]:
                 mark = " (not served)" if (port["protocol"], port["port"]) in unserved else ""
                 ports.append(host + _mapping(port, outer, "targetPort") + mark)
     return ports
 
 
+def _balancer_of(address: Document) -> str:
+    """Return `ADDRESS:` if a cloud's load balancer has a Service's ports, which then do not answer on the nodes."""
+    service = msgspec.convert(address, Service)
+    entries = service.status.load_balancer.ingress if _OF_A_CLOUD in service.metadata.finalizers else ()
+    return next((f"{entry.hostname or entry.ip}:" for entry in entries), "")
+
+
 def _unserved_ports(address: Document) -> set[tuple[str, int]]:
     service = msgspec.convert(address, Service)
-    if not any(condition.type == PORTS_ERROR and condition.true for condition in service.status.conditions):
+    is_refused = any(condition.type == PORTS_ERROR and condition.true for condition in service.status.conditions)
+    if not is_refused and _OF_A_CLOUD not in service.metadata.finalizers:
         return set()
     # Only an address says which ports are refused. Without one, none is served.
     unserved = {(port.protocol, port.port) for port in service.spec.ports}

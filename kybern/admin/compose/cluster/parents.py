@@ -64,7 +64,7 @@ class Inheritance:
     @property
     def workloads(self) -> Sequence[Document]:
         """Those of the parent, also after they were removed."""
-        return [*self.state.workloads, *self.state.history.current.workloads]
+        return [*self.state.workloads, *self.state.last_workloads]
 
 
 def parse_flag(word: str, *, is_copy: bool) -> Parent:

@@ -7,12 +7,21 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import chain
 
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.history import History
-from kybern.admin.compose.cluster.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name, name_of
+from kybern.admin.compose.cluster.history import Entry, History
+from kybern.admin.compose.cluster.objects import (
+    CLAIM,
+    WORKLOADS,
+    ObjectName,
+    ProjectClient,
+    format_name,
+    images_of,
+    name_of,
+)
 from kybern.admin.compose.cluster.revisions import Stamp
 from kybern.admin.compose.convert.service.config_objects import content_object
 from kybern.admin.compose.mounted import DOCKER_HOSTNAME, RULES, Mounted, Record, locations_of
@@ -128,13 +137,22 @@ class State:
         record = msgspec.structs.replace(record, hostnames=self._last_hostnames() | record.hostnames)
         return Mounted(
             sizes, services, record, is_unrecorded, unfilled, filled,
-            of_neighbours=self.of_neighbours, last_workloads=self._last_workloads(),
+            of_neighbours=self.of_neighbours, last_workloads=self.last_workloads,
         )  # fmt: skip
 
-    def _last_workloads(self) -> list[Document]:
-        """After `down`, an apply of one service leaves the others out of its entry, so an earlier entry has those."""
-        entries = (self.history.previous, self.history.current)
-        return list({name_of(each)[1]: each for entry in entries for each in entry.workloads}.values())
+    @cached_property
+    def last_workloads(self) -> list[Document]:
+        """Each service's workload as it was last applied.
+
+        After `down`, an apply of one service leaves the others out of its entry, so earlier entries have those.
+        """
+        history, found = self.history, dict[str, Document]()
+        earlier = (Entry(history.earlier[number]) for number in sorted(history.earlier, reverse=True))
+        for entry in chain((history.current, history.previous), earlier):
+            found = {name_of(each)[1]: each for each in entry.workloads} | found
+            if entry is not history.current and images_of(found.values()).keys() >= self.record.last_images.keys():
+                break
+        return list(found.values())
 
     def _last_hostnames(self) -> dict[str, str]:
         """The record lacks Docker's host names after the rollback of a rename, or after an older client's `down`."""

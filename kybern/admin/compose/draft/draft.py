@@ -76,7 +76,7 @@ class Draft:
             result, state, force=force, uninspected=uninspected, recreated=scope.recreated, unchanged=_services(same)
         )
         result = partial_apply.spare_untouched(self._keep_earlier_pods(result, pinned, same), state, scope)
-        result = partial_apply.withhold_ways_in(result, state, scope)
+        result = partial_apply.withhold_ways_in(partial_apply.keep_maintenance(result, state, scope), state, scope)
         return replace(result, notes=[*result.notes, *partial_apply.note_awaited(pinned, scope, same)])
 
     def _keep_earlier_pods(

@@ -52,6 +52,8 @@ def keeping(converted: ConvertedProject, state: State, kept: Mapping[ObjectName,
     The kept workloads get the files and variables that the cluster has, and what only their successors need goes.
     """
     workloads, successors, renewed = [], [], []
+    last = state.history.current.revision
+    unset = {name_of(each.document): each.unset_variables for each in last.workloads} if last else {}
     for workload in converted.workloads:
         if (name := name_of(workload.document)) not in kept:
             workloads.append(workload)
@@ -59,7 +61,7 @@ def keeping(converted: ConvertedProject, state: State, kept: Mapping[ObjectName,
             continue
         successors.append(workload.document)
         if (document := kept[name]) is not None:
-            workloads.append(replace(workload, document=dict(document)))
+            workloads.append(replace(workload, document=dict(document), unset_variables=unset.get(name, {})))
     needed = set(references([workload.document for workload in workloads]))
     shared = {name_of(document): document for document in converted.shared}
     of_templates = _template_claims(successors, shared) - _template_claims(

@@ -31,12 +31,13 @@ from kybern.admin.compose.cluster.objects import (
 )
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
-from kybern.admin.compose.convert.https.ingresses import backend_of, place_of, secrets_of
+from kybern.admin.compose.convert.https.ingresses import backend_of, place_of, secrets_of, with_maintenance_of
 from kybern.admin.compose.draft.keeping import keeping, last_applied
 from kybern.admin.compose.load.project import Project, did_you_mean
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import COPY, ROLE, Document
 from kybern.admin.writers import is_stopped
+from kybern.api.helpers.ingress_annotations import in_maintenance
 from kybern.claims.users import has_ended
 from kybern.errors import UserError
 from kybern.formatting import several
@@ -173,6 +174,23 @@ def withhold_ways_in(converted: ConvertedProject, state: State, scope: Scope) ->
 
     withheld = {name_of(each) for each in converted.shared if not scope.publishes_idle and is_way_in(each)}
     return _take_from_cluster(converted, state, withheld, withheld & state.owned.keys()) if withheld else converted
+
+
+def keep_maintenance(converted: ConvertedProject, state: State, scope: Scope) -> ConvertedProject:
+    """Return the project in which the site of a service that stays down is in maintenance if it last was."""
+
+    def as_it_was(document: Document) -> Document:
+        name = name_of(document)
+        if (
+            not _is_route(document)
+            or name in state.owned
+            or backend_of(document) in (scope.chosen or converted.services)
+        ):
+            return document
+        last = state.last_manifests.get(name, document)
+        return with_maintenance_of(document, last) if in_maintenance(last["metadata"]["annotations"]) else document
+
+    return replace(converted, shared=[dict(as_it_was(each)) for each in converted.shared])
 
 
 def _refuse_cutting_off(converted: ConvertedProject, state: State, scope: Scope) -> Iterator[Note]:

@@ -26,6 +26,7 @@ from kybern.admin.compose.observe.added_by_hand import Protection, added_to
 from kybern.admin.compose.observe.observation import Goal
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.plan.guards import lacked_secrets, restrictions
+from kybern.admin.compose.releases.versions import other_images
 from kybern.admin.reachability.gains import Comparison, find_gains, first_ways
 from kybern.admin.reachability.guards import Guard
 from kybern.admin.reachability.ways import Door, Namespace, address_of
@@ -95,13 +96,16 @@ def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]
     Maintenance is no part of a release, so it stays as it is.
     """
     # An apply removes old routes and ports before it creates new ones. One that ends in between has closed nothing.
-    present = {**_routes_in(state.last_manifests if state.history.unfinished else {}), **_present(state)}
+    last_good = state.history.previous.revision if state.history.unfinished else None
+    is_in_between = last_good is not None and not other_images(state.workloads, last_good)
+    present = {**_routes_in(state.last_manifests if is_in_between else {}), **_present(state)}
     binding = {**_routes_in(state.last_manifests), **present}
     revision, notes = restrictions.kept_in(_keep_sites_of_others(revision, state), state, binding)
-    # An apply that was cut off has not ended the maintenance of a site that it has yet to create.
-    last_good = state.history.previous.revision if state.history.unfinished else None
-    routes = [*present.values(), *(e for e in (last_good.shared if last_good else ()) if name_of(e) not in state.owned)]
-    revision, closed = _keep_maintenance(revision, [each for each in routes if each["kind"] == "Ingress"])
+    routes = [each for each in present.values() if each["kind"] == "Ingress"]
+    if last_good is not None and all(kind != "Ingress" for kind, _ in state.owned):
+        # Nor has it ended the maintenance of a site that it has yet to create.
+        routes += (each for each in last_good.shared if each["kind"] == "Ingress" and _is_closed(each))
+    revision, closed = _keep_maintenance(revision, routes)
     revision, with_secrets = lacked_secrets.add_to(revision, present)
     notes += (*closed, *with_secrets)
     gains = _gains_of(revision, present)
@@ -137,7 +141,7 @@ def _present(state: State) -> dict[ObjectName, Document]:
     remembered = {name: each for name, each in state.last_manifests.items() if not running or is_down(each)}
     # After `down`, an apply of one service gives the others their names and sites, and leaves them out of its entry.
     named = {name for kind, name in state.owned if kind == "Service"} - running
-    left_out = {name_of(each): each for each in state.history.previous.workloads if name_of(each)[1] in named}
+    left_out = {name_of(each): each for each in state.last_workloads if name_of(each)[1] in named}
     return {**left_out, **remembered, **state.owned}
 
 

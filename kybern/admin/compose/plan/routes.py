@@ -87,6 +87,12 @@ def plan_switch(goal: Goal, changed: Collection[str], ending: Collection[str]) -
             )
         if not is_same and before.service in ending and _may_overlap(running[before.service]):
             switch.outlasting.update(_own_objects(before.service, state))
+    if goal.is_rollback:
+        # The owner of a file knows which sites it has lost, but nobody sees the file of an earlier apply.
+        lost = (each.place for each in old if each.leads_to_pods and route_for(each.place, new) is None)
+        switch.warnings += (
+            f"requests to {place} will fail, because the earlier apply lacks that site" for place in lost
+        )
     # All routes of such a host wait. If only a restricted one did, a wider one might get its requests meanwhile.
     switch.deferred = {("Ingress", each.name) for each in (*old, *new) if each.place.host in waiting_hosts}
     for service in sorted(running.keys() - set(ending).difference(name for _, name in switch.outlasting)):

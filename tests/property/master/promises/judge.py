@@ -40,8 +40,8 @@ class Judge:
         # By namespace, the rows that its database was last seen to have, and the backup that its owner keeps.
         self._rows = dict[str, set[str]]()
         self.pins = dict[str, str]()
-        # The services of which a killed `up` has said that its file opens them. The next command may finish that.
-        self._announced = set[tuple[str, str]]()
+        # Whether a killed `up` has said what its file opens. Until a whole apply ends, others may finish that.
+        self._is_announced = False
         # The product shows a note only once.
         self._knows_way_around = False
 
@@ -104,17 +104,19 @@ class Judge:
             if applied is not None and outcome.says(_MAINTENANCE_ENDS) and view.lists_removed_user(BY_HAND):
                 # The administrator's own list has that user, and only the maintenance page has hidden that.
                 gains = {each for each in gains if each.who != "a removed user"}
-            if (view.namespace, role) in self._announced and outcome.says(_OPENED):
+            if self._is_announced and applied is None and outcome.says(_OPENED):
                 gains = ()
             for gained in sorted(gains, key=lambda each: (each.who != "a stranger", each)):
-                if why := _why_wrong(gained, applied, had_password, outcome, self._knows_way_around):
+                if why := _why_wrong(
+                    gained, applied, had_password, outcome, self._knows_way_around, self._is_announced
+                ):
                     self.violate("access", operation, f"{gained.who} gets {gained.page} of {role}{why}")
                     break
             known[role] = Known(own, frozenset(page for each, page in passwords if each == role))
         if outcome.was_killed and applied is not None:
-            self._announced |= {(view.namespace, role) for role in known if outcome.says(f"{role} {_OPENED}")}
-        elif outcome.has_succeeded and outcome.says(_OPENED, "changed", "created"):
-            self._announced.clear()
+            self._is_announced |= outcome.says(_OPENED)
+        elif outcome.has_succeeded and view.works() and "web" in view.workloads:
+            self._is_announced = False
         for rule in sorted(View(outcome.states[0], view.namespace).rules - view.rules)[:1]:
             self.violate("access", operation, f"the namespace has lost {rule}")
 
@@ -189,7 +191,7 @@ class Judge:
                 return
 
 
-def _why_wrong(gained, applied, had_password, outcome, knows_way_around):
+def _why_wrong(gained, applied, had_password, outcome, knows_way_around, is_announced):
     """Empty if the user's own file opens it, and the command has said so."""
     if applied is None or gained.page == "its own login":
         return ", which no file has asked for"
@@ -201,5 +203,5 @@ def _why_wrong(gained, applied, had_password, outcome, knows_way_around):
         is_own_port = applied.web_is_published and applied.hosts
         if gained.page in had_password and not (is_protected or applied.says_false or is_own_port):
             return ", whose password nobody has given up"
-    is_printed = outcome.says(_OPENED) or not outcome.has_succeeded or is_for_users
+    is_printed = is_announced or outcome.says(_OPENED) or not outcome.has_succeeded or is_for_users
     return "" if is_printed or gained.role == "stats" else ", which the command has not said"

@@ -157,7 +157,9 @@ class Owner:
 
     async def take_down(self):
         outcome = await self._type("--profile tools down")
-        is_empty = not self._view().all("Deployment", "StatefulSet", "PersistentVolumeClaim", "Secret")
+        view = self._view()
+        has_history = view.get("Secret", f"compose.{self.namespace}.current")
+        is_empty = not view.all("Deployment", "StatefulSet", "PersistentVolumeClaim") and not has_history
         if (outcome.says("namespace/") and outcome.has_succeeded) or (outcome.was_killed and is_empty):
             # A project without data has ended, and the next one has nothing to do with it.
             self._judge.forget(self.namespace)

@@ -140,7 +140,7 @@ def _present(state: State) -> dict[ObjectName, Document]:
 
     remembered = {name: each for name, each in state.last_manifests.items() if not running or is_down(each)}
     # After `down`, an apply of one service gives the others their names and sites, and leaves them out of its entry.
-    named = {name for kind, name in state.owned if kind == "Service"} - running
+    named = state.record.last_images.keys() - running
     left_out = {name_of(each): each for each in state.last_workloads if name_of(each)[1] in named}
     return {**left_out, **remembered, **state.owned}
 

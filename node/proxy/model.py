@@ -150,7 +150,7 @@ def resolve(
     if not cluster_ips or spec.type == "ExternalName" or _should_skip(service):
         return ()
     all_ports = _has_all_ports(service, problems)
-    slices = map(_without_terminating, slices) if all_ports else slices
+    slices = _healthy_first(list(map(_without_terminating, slices))) if all_ports else slices
     if LABEL_COMPOSE_PROJECT in service.metadata.labels:
         slices = _unhealthy_if_no_other(list(slices))
     affinity = _affinity(service)
@@ -226,6 +226,17 @@ def _without_terminating(endpoint_slice: EndpointSlice) -> EndpointSlice:
         replace_view(e, conditions=_LAST_RESORT) if e.conditions.terminating else e for e in endpoint_slice.endpoints
     )
     return replace_view(endpoint_slice, endpoints=tuple(endpoints))
+
+
+def _healthy_first(slices: list[EndpointSlice]) -> list[EndpointSlice]:
+    """The slices without unhealthy endpoints while there is a healthy one. A new pod may not be listening yet."""
+    conditions = (endpoint.conditions for each in slices for endpoint in each.endpoints)
+    if not any(c.serving and not c.terminating for c in conditions):
+        return slices
+    return [
+        replace_view(each, endpoints=tuple(e for e in each.endpoints if e.conditions.serving is not False))
+        for each in slices
+    ]
 
 
 def _unhealthy_if_no_other(slices: list[EndpointSlice]) -> list[EndpointSlice]:

@@ -1,8 +1,8 @@
 """Service names, published ports and network isolation.
 
 Each service name becomes a headless Service. A second Service gives the name an address that outlives the pods, and
-leads to them on every port, healthy or not. Nodes that cannot route such an address answer with the pods' own.
-Published ports get further Services, on the hosts' addresses.
+leads to them on every port, to unhealthy ones too if there are no others. Nodes that cannot route such an address
+answer with the pods' own. Published ports get further Services, on the hosts' addresses.
 """
 
 from __future__ import annotations

@@ -43,6 +43,11 @@ before-0.6:
     do: make the two changes one after the other
     else: the apply [stops](compose-networks.md#restrictions-stay-until-you-remove-them)
     ask: [compose]
+  - id: compose-name-prefers-healthy-containers
+    if: replicas of a Compose service that become healthy only once others have reached them through the service's name
+    do: 'give the service `deploy: {endpoint_mode: dnsrr}`'
+    else: the name [leads to them](compose-networks.md#names-and-addresses) only while no replica is healthy
+    ask: [compose]
   - id: compose-variables-after-down
     if: a script that brings a project up after `down`, or copies it, without a variable that its services last had
     do: set that variable, be it to nothing

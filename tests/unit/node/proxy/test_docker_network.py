@@ -52,3 +52,16 @@ def test_ports_on_localhost(level: str | None, spec: dict[str, Any], ports: list
     metadata = {"name": "default", "labels": {"pod-security.kubernetes.io/enforce": level}}
     namespace = msgspec.convert({"metadata": metadata}, Namespace) if level else None
     assert [r.address[1] for r in relays_of_service(service, namespace, SETTINGS.address) if not r.refusal] == ports
+
+
+@pytest.mark.parametrize(
+    ("healthy", "reached"), [((True, False), ["10.244.1.2:0"]), ((False, False), ["10.244.1.2:0", "10.244.1.3:0"])]
+)
+def test_all_ports_lead_to_unhealthy_pods_only_without_a_healthy_one(healthy: Any, reached: list[str]) -> None:
+    service = as_service(service_document(annotations={ALL_PORTS: "true"}, ports=PLACEHOLDER))
+    pods = [
+        {**endpoint(f"10.244.1.{number}"), "conditions": {"ready": True, "serving": serving, "terminating": False}}
+        for number, serving in enumerate(healthy, 2)
+    ]
+    [route] = resolve(service, [as_slice(slice_document(pods, ports=PLACEHOLDER))], "n1")
+    assert sorted(map(str, route.endpoints)) == reached

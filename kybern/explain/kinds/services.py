@@ -26,7 +26,7 @@ from kybern.explain.kinds.routes import behind_firewalls, no_proxy_finding, prox
 from kybern.explain.kinds.scheduling import label_missing
 from kybern.explain.model import Diagnosis, State, also, broken, fine, waiting
 from kybern.findings import Finding, Next, Ref, Severity
-from kybern.formatting import count, kubectl, labels, ref, sentence, several
+from kybern.formatting import argument, count, kubectl, labels, ref, sentence, several
 from kybern.struct import replace
 
 
@@ -251,7 +251,7 @@ def _no_address(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
     cause = f"The Service's load balancer has no address: {sentence(event.message.removeprefix('no address: '))}."
     step = Next("See which addresses are in use", "kubectl get services -A")
     if event.reason == "SyncLoadBalancerFailed":
-        line = kubectl(service.namespace, "describe", "service", service.name)
+        line = kubectl(service.namespace, "describe", "service", argument(service.name))
         step = Next("Correct what the cloud refuses. Its controller tries again, and reports here", line)
     return broken(about, "has no external address", Finding(reasons.NO_LOAD_BALANCER, cause, step))
 

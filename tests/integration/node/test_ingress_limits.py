@@ -16,6 +16,7 @@ from kybern.api.types.ingresses import OWN_CONTROLLER, RATE_LIMITS
 from kybern.config.models import ClusterIngress
 from kybern.config.new_cluster import new_cluster
 from tests.integration.node.ingress_scene import Scene, add_route, scene_in
+from tests.waiting import eventually_async
 
 
 @pytest.fixture
@@ -80,7 +81,12 @@ async def test_limits_go_by_the_client_behind_a_balancer(scene: Scene) -> None:
             await arrived.wait()
             assert await statuses(scene, "busy.test/", "192.0.2.1", "192.0.2.2") == [429, 200]
             release.set()
-        assert await statuses(scene, "busy.test/", "192.0.2.1") == [200]
+
+        async def is_admitted() -> bool:
+            return await statuses(scene, "busy.test/", "192.0.2.1") == [200]
+
+        # HAProxy lowers its count of connections only after it has sent the answer.
+        await eventually_async(is_admitted, "the client may connect again")
 
 
 async def test_an_authentication_servers_redirect_reaches_the_client_on_request(scene: Scene) -> None:

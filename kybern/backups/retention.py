@@ -30,9 +30,9 @@ def expired(
     """Return the backups that the retention policy `keep` does not retain.
 
     The policy applies to each claim UID separately, so that the backups of a new, empty claim do not displace the
-    backups of an earlier claim with the same name. Another cluster's backups never expire, unless their claim's UID is
-    in `claims`. For each UID, `claims` has the ids that the claim keeps in any case. After a restore, those may be
-    backups of a claim that no longer exists.
+    backups of an earlier claim with the same name. Another cluster's backups expire only if their claim's UID is in
+    `claims`, or if this cluster has made that claim's newest backup. For each UID, `claims` has the ids that the claim
+    keeps in any case. After a restore, those may be backups of a claim that no longer exists.
     """
     claims = claims or {}
     by_claim: dict[str, list[Backup]] = {}

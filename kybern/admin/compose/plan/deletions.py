@@ -79,8 +79,9 @@ def plan_deletion(
     policy: Policy = OLDER,
     all_data: bool = False,
 ) -> Deletion:
-    """Decide what to delete of a whole project. Claims are deleted only with `volumes`, and never if others use them.
+    """Decide what to delete of a whole project. Claims are deleted only with `volumes`.
 
+    A claim that a lasting workload outside the project uses is kept. A Job or a single pod only adds to the warning.
     `kybern compose` deletes only the data that Docker would delete, unless the user asks for `all_data`.
 
     Raises UserError if the project's record is damaged, and is not to be deleted.

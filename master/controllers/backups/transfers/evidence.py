@@ -7,8 +7,9 @@ The transfer's record on the volume does not suffice, because a restored store m
 ended long ago. Aborting it would then delete the directory that has since been the live data. So a node notes on its
 own disk that a target is confirmed, after the commit or when a pod first gets the directory.
 
-The invariant is that a directory is deleted only after a node has seen the other directory, which takes its place. In
-doubt, it is set aside: moved to the node's trash, where it does not expire.
+The invariant is that a directory is deleted only after a node has seen the other directory, which takes its place. The
+exception is a target that never took effect, if it is incomplete or the volume had no data. In doubt, a directory is
+set aside: moved to the node's trash, where it does not expire.
 """
 
 from __future__ import annotations

@@ -66,8 +66,8 @@ AREAS = {
             "master/controllers/garbage_collector/collector.py": "reconcile _owner _elsewhere _act _all_dependents "
             "_orphan _without_finalizer _patch",
             "master/controllers/workloads/pod_gc.py": "surplus time_left reconcile _orphaned _remove _out_of_service",
-            "master/controllers/api/namespaces.py": "_may_run reconcile _still_exists _empty _empty_kind _delete "
-            "_finalize",
+            "master/controllers/api/namespaces.py": "_needs_contents reconcile _still_exists _empty _empty_kind "
+            "_delete _finalize",
         },
         (
             "unit/master/controllers/garbage_collector",
@@ -118,7 +118,7 @@ AREAS = {
     "ingress": Area(
         {
             "kybern/api/records/ingress/ingress_annotations.py": (
-                "options_of auth_secret guards_of _restricts _networks"
+                "options_of auth_secret guards_of _restricts networks_in"
             ),
             "node/proxy/ingress/config/annotations/auth.py": "basic external",
             "node/proxy/ingress/config/annotations/nginx.py": "get refuse switch flag parse _basic_auth _external_auth",
@@ -147,7 +147,7 @@ AREAS = {
             "kybern/admin/compose/plan/down.py": "",
             "kybern/admin/compose/plan/failure.py": "",
             "kybern/admin/compose/plan/rollback.py": "",
-            "kybern/admin/compose/convert/https/routes.py": "merged documents",
+            "kybern/admin/compose/convert/https/routes.py": "merge_routes documents",
             "kybern/admin/compose/ownership.py": "",
         },
         (

@@ -17,6 +17,7 @@ from kybern.client.encrypted import REGISTRY, Keyring, problem, sealed_with
 from kybern.client.etcd import EtcdClient
 from kybern.client.store import (
     Compare,
+    Get,
     KeyValue,
     Put,
     StoreClient,
@@ -59,7 +60,8 @@ async def scan_store(config: MasterConfig, *, rewrite: bool) -> RewriteSummary:
 async def reencrypt(store: StoreClient, keyring: Keyring, *, rewrite: bool) -> RewriteSummary:
     """Count the stored objects by their key, and with `rewrite` re-encrypt those that do not use the current key.
 
-    An object that changes meanwhile is skipped: that write already uses the current key.
+    An object that changes meanwhile is skipped, and counted under the key that its writer has used. That is an old key
+    if the writer is a master that has not been restarted, and then the old key must not be removed yet.
     """
     summary = RewriteSummary()
     async for pair in _objects(store):
@@ -70,11 +72,14 @@ async def reencrypt(store: StoreClient, keyring: Keyring, *, rewrite: bool) -> R
             continue
         value = pair.value
         if keyring.stale(pair.key, value):
-            summary.rewritten += 1
             if rewrite:
                 value = keyring.seal(pair.key, plain)
                 unchanged = Compare(pair.key, Target.MOD_REVISION, pair.mod_revision)
-                await store.txn([unchanged], [Put(pair.key, value, pair.lease)])
+                result = await store.txn([unchanged], [Put(pair.key, value, pair.lease)], [Get(pair.key)])
+                if not result.succeeded:
+                    summary.keys.update(sealed_with(newer.value) for newer in result.reads if newer is not None)
+                    continue
+            summary.rewritten += 1
         summary.keys[sealed_with(value)] += 1
     return summary
 

@@ -14,7 +14,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.client.encrypted import EncryptedStore, Keyring, problem
 from kybern.client.memory_store import MemoryStore
-from kybern.client.store import Put, prefix_end
+from kybern.client.store import Delete, Put, prefix_end
 from kybern.config.encryption import example, read
 from kybern.daemon import StartupError
 from master.apiserver.local_client import LocalClient
@@ -117,6 +117,31 @@ async def test_key_rotation_and_missing_key(tmp_path: Path) -> None:
             await served(ring, look)
         assert refused.value.message.startswith("the stored object /registry/secrets/default/door cannot be read")
         assert why in refused.value.message
+
+
+@pytest.mark.parametrize(
+    ("writer", "keys"), [("new", {"aesgcm/new": 1}), ("old", {"aesgcm/old": 1}), ("a deletion", {})]
+)
+async def test_a_rewrite_counts_an_object_that_changes_meanwhile_as_it_is_stored(
+    tmp_path: Path, writer: str, keys: dict[str, int]
+) -> None:
+    rings = {
+        "old": keyring(tmp_path, {"aesgcm": {"keys": [key("old"), key("new")]}}),
+        "new": keyring(tmp_path, {"aesgcm": {"keys": [key("new"), key("old")]}}),
+    }
+    change = Put(PLACE, rings[writer].seal(PLACE, PLAIN)) if writer in rings else Delete(PLACE)
+
+    class ChangedAfterTheRead(MemoryStore):
+        async def range(self, *arguments: Any, **options: Any) -> Any:
+            page = await super().range(*arguments, **options)
+            await self.txn([], [change])
+            return page
+
+    store = ChangedAfterTheRead()
+    await store.txn([], [Put(PLACE, rings["old"].seal(PLACE, PLAIN))])
+    summary = await reencrypt(store, rings["new"], rewrite=True)
+    assert summary.keys == keys
+    assert summary.rewritten == 0
 
 
 async def test_moved_ciphertext_is_rejected(tmp_path: Path) -> None:

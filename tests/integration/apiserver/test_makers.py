@@ -13,7 +13,7 @@ import pytest
 
 from kybern import clock_jumps, pki
 from kybern.admin.users import revocation_client
-from kybern.api.errors import StatusError
+from kybern.api.errors import StatusError, not_found
 from kybern.api.kinds import rbac
 from kybern.api.records.users import credentials, makers
 from kybern.api.records.users.credentials import USERS_NAMESPACE
@@ -193,13 +193,14 @@ def test_a_job_that_requests_tokens_all_day_writes_its_ledger_once():
 
 
 async def test_the_oldest_removals_make_room_so_that_a_revocation_always_fits(team, monkeypatch):
-    monkeypatch.setattr(credentials, "MAX_REMOVED_ACCOUNTS", 2, raising=False)
-    monkeypatch.setattr(revocation_client, "_status", AsyncMock(return_value=None))
+    monkeypatch.setattr(credentials, "MAX_REMOVED_ACCOUNTS", 2)
     data = {"machine": "2019-01-01T00:00:00Z", "account.b": "2020-01-01T00:00:00Z", "account.a": "2021-01-01T00:00:00Z"}
     await team.root.create(CONFIG_MAPS, {"metadata": {"name": credentials.REVOCATIONS}, "data": data}, "kube-system")
     with pytest.raises(StatusError, match="cannot be taken back"):
         await team.root.patch(CONFIG_MAPS, credentials.REVOCATIONS, {"data": {"account.b": None}}, "kube-system")
     api: Any = LocalClient(team.server.handlers, team.root.user)
+    # This client has no route for the status of revocations.
+    monkeypatch.setattr(api, "get", AsyncMock(side_effect=not_found("routes", "", "revocations")))
     await revocation_client.store(api, ["account.c"])
     assert (await stored_revocations(team)).keys() == {"machine", "account.a", "account.c"}
     assert not credentials.undone_revocations(data, await stored_revocations(team), pki.utc_now())

@@ -1,5 +1,6 @@
 """A restore or an import never lets an open Ingress get the requests of a restricted one."""
 
+import json
 from unittest.mock import AsyncMock
 
 import pytest
@@ -18,16 +19,18 @@ def ingress(name, host, path, annotations=None):
 
 
 @pytest.mark.parametrize(("refused", "expected"), [("", ["admin", "open", "other", "any"]), ("admin", ["other"])])
-async def test_a_wider_rule_waits_for_the_restricted_one(refused, expected, monkeypatch):
+async def test_a_wider_rule_waits_for_the_restricted_one(refused, expected):
     created = []
 
-    async def create(_, stored):
-        if stored.name == refused:
+    async def post(_method, _path, _query, body):
+        name = json.loads(body)["metadata"]["name"]
+        if name == refused:
             raise errors.bad_request("a webhook refuses it")
-        created.append(stored.name)
+        created.append(name)
+        return json.dumps({"metadata": {"name": name, "uid": name}}).encode()
 
-    monkeypatch.setattr(Creator, "_create", create)
+    api = AsyncMock(ask=post, find=AsyncMock(return_value=None))
     admin = ingress("admin", "a.test", "/admin", {f"{NGINX}auth-type": "basic"})
     objects = [ingress("open", "a.test", "/"), ingress("other", "b.test", "/"), ingress("any", "*.test", "/"), admin]
-    await Creator(AsyncMock(), "shop", "", ("", ""), lambda stored: stored.document, print).create(objects)
+    await Creator(api, "shop", "", ("", ""), lambda stored: stored.document, print).create(objects)
     assert created == expected

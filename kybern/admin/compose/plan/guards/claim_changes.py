@@ -422,7 +422,10 @@ def _stale_sources(change: _Change, copies: Sequence[Copy]) -> Iterator[Note]:
         elif copy is not None and newest is not None:
             # This computer's files would fill the claim, although the cluster has had data for it.
             is_deleted = claim in record.deleted or newest.claim in record.deleted
-            text = f"the volume {claim} would be filled from {copy.source}, "
+            # After `down --volumes`, a folder is copied again without asking, because Docker would have kept it too. A
+            # Docker volume is not, because the user expects it to be empty.
+            allowed = claim in consent.copy_again or (is_deleted and not isinstance(copy.origin, DockerVolume))
+            text = f"the volume {claim} {'is' if allowed else 'would be'} filled from {copy.source}, "
             text += f"although {kept}" if kept else "which was copied before and lacks all that was written since"
             way_out = f"--no-data starts new volumes empty; --copy-again {claim} copies it all the same"
             way_out += f". To continue with the newest data, first: {way_back}" if way_back else ""
@@ -430,9 +433,8 @@ def _stale_sources(change: _Change, copies: Sequence[Copy]) -> Iterator[Note]:
                 text = f"`down -v` has deleted {claim}, but {copy.source} still has older files"
                 way_out = f"To start empty, add --no-data. Otherwise, --copy-again {claim} takes Docker's files"
                 way_out += f", and {way_back} brings the deleted ones back" if way_back else ""
-            # After `down --volumes`, a folder is copied again without asking, because Docker would have kept it too. A
-            # Docker volume is not, because the user expects it to be empty.
-            allowed = claim in consent.copy_again or (is_deleted and not isinstance(copy.origin, DockerVolume))
+            elif allowed and way_back:
+                text += f". To use that: {newest.restore_command(claim, facts.namespace, overwrite=True)}"
             yield _note("", text, way_out, allowed=allowed)
         elif copy is not None and Place.TRASH in facts.unseen and change.mounted.is_unrecorded:
             text = f"if {claim} has existed before, the trash may have newer files: {facts.unseen[Place.TRASH]}"

@@ -394,6 +394,16 @@ def test_a_project_that_has_copied_nothing_leaves_nothing(cluster: Cluster) -> N
     assert not cluster.owned
 
 
+def test_a_folder_that_is_copied_again_names_the_way_back_to_its_deleted_data(cluster: Cluster) -> None:
+    service = {"db": "./data:/d"}
+    cluster.apply(service)
+    cluster.delete(volumes=True)
+    cluster.trash.append(Item("entry", "n1", "/t", time=NOW, claim="shop/folder-data"))
+    notes = said(cluster.apply(service))
+    assert "the volume folder-data is filled from" in notes
+    assert "To use that: kybern volume import shop/folder-data --from-trash entry --overwrite" in notes
+
+
 def test_a_folder_is_copied_again_only_if_its_claim_was_deleted_with_the_project(cluster: Cluster) -> None:
     service = {"db": "./data:/d"}
     cluster.apply(service)

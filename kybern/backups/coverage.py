@@ -1,4 +1,4 @@
-"""Decides which claims `kybern backup run` skips, and why. Pure."""
+"""Decides which claims Kybern does not back up, and why. Pure."""
 
 from __future__ import annotations
 
@@ -7,8 +7,13 @@ from collections.abc import Sequence
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PROVISIONED_BY, PROVISIONER, VOLUME_HOLD, VOLUME_IDENTITY
 from kybern.api.records.backups import volume_backups
-from kybern.api.types import Pod
+from kybern.api.types import Object, Pod
 from kybern.config.rules.volume_backup import NEVER
+
+
+def is_foreign(volume: Object) -> bool:
+    """Return whether Kybern cannot back a volume up, because it has not provisioned that volume."""
+    return volume.metadata.annotations.get(PROVISIONED_BY) != PROVISIONER
 
 
 def why_skipped(claim: StorageObject, volume: StorageObject | None, pods: Sequence[Pod]) -> str | None:
@@ -26,7 +31,7 @@ def why_skipped(claim: StorageObject, volume: StorageObject | None, pods: Sequen
         return "it is being deleted"
     if schedule == NEVER:
         return f"its annotation {volume_backups.SCHEDULE} is {NEVER}"
-    if volume.metadata.annotations.get(PROVISIONED_BY) != PROVISIONER:
+    if is_foreign(volume):
         return f"its volume is not of the provisioner {PROVISIONER}"
     if hold := claim.metadata.annotations.get(VOLUME_HOLD):
         return hold

@@ -15,10 +15,11 @@ from kybern.api.records.backups.backup_state import MaintenanceRecord, Status
 from kybern.api.records.backups.volume_backups import LastBackup
 from kybern.api.resources import CONFIG_MAPS, NODES, PODS
 from kybern.api.types import ConfigMap, Node, Object, Pod
-from kybern.backups import consistency, schedule
+from kybern.backups import consistency, coverage, schedule
 from kybern.backups.leftover_ages import Leftover, leftovers_in
 from kybern.clock import is_from_the_future
 from kybern.config.models import KEEP_LEFTOVERS, NEW_LEFTOVER_DAYS, VolumeBackup
+from kybern.config.rules.volume_backup import NEVER
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import surviving_files
 from kybern.findings import CLUSTER, Finding, Next, Ref, Severity
@@ -150,7 +151,19 @@ def deleted_in_use(world: ClusterState, claim: Object) -> Iterator[Finding]:
 
 def failed_backup(world: ClusterState, claim: AnyObject) -> Finding | None:
     """The failure of the claim's last backup."""
-    return _failed(claim, world.now)
+    last = volume_backups.last_backup(claim.metadata.annotations)
+    if last is None or not last.error:
+        return None
+    volume = world.peek(PERSISTENT_VOLUMES, AnyObject, claim.wanted.get("volumeName") or "-", "")
+    return _failed(claim, world.now, is_foreign=volume is not None and coverage.is_foreign(volume))
+
+
+def exemption(claim: AnyObject) -> Next:
+    """The advice for a claim whose volume Kybern cannot back up. Another attempt would only fail."""
+    command = kubectl(
+        claim.namespace, "annotate", "pvc", claim.name, "--overwrite", f"{volume_backups.SCHEDULE}={NEVER}"
+    )
+    return Next("Back the volume up in another way, and tell Kybern to leave it out", command)
 
 
 def inconsistent_backup(world: ClusterState, claim: AnyObject) -> Finding | None:
@@ -202,11 +215,14 @@ def findings(
     if status is not None and status.problem == reasons.DRILL:
         # A drill has a finding of its own. This status outlasts the drill until the destination is surveyed again.
         return []
+    volumes = list(volumes)
     with_data = {volume.name for volume in volumes if _has_data(volume)}
+    foreign = {volume.name for volume in volumes if coverage.is_foreign(volume)}
     claims, of_claims = list(claims), []
     for claim in claims:
         late = _overdue(claim, status, now) if status and claim.wanted.get("volumeName") in with_data else None
-        if not volume_backups.is_deleted_and_unused(claim) and (finding := _failed(claim, now) or late):
+        failed = _failed(claim, now, is_foreign=claim.wanted.get("volumeName") in foreign)
+        if not volume_backups.is_deleted_and_unused(claim) and (finding := failed or late):
             of_claims.append(finding)
     if status is not None and status.problem:
         # It is the one cause of them all.
@@ -262,13 +278,20 @@ def _last_good(last: LastBackup | None, now: datetime) -> str:
     return f"The last good backup is {ago(last.succeeded, now)} old"
 
 
-def _failed(claim: AnyObject, now: datetime) -> Finding | None:
+def _failed(claim: AnyObject, now: datetime, *, is_foreign: bool) -> Finding | None:
+    """That a claim's last backup has failed. `is_foreign` means that Kybern cannot back its volume up.
+
+    A later success ends the finding. A foreign volume never has one, so there the schedule `never` ends it.
+    """
     last = volume_backups.last_backup(claim.metadata.annotations)
     if last is None or not last.error:
         return None
+    if is_foreign and claim.metadata.annotations.get(volume_backups.SCHEDULE) == NEVER:
+        return None
     age = ago(last.attempted, now)
     cause = f"The claim's backup failed {age} ago: {sentence(last.error, 600)}. {_last_good(last, now)}."
-    step = Next("Fix the error, and try again", _command(claim.namespace, "run", claim.name))
+    retry = Next("Fix the error, and try again", _command(claim.namespace, "run", claim.name))
+    step = exemption(claim) if is_foreign else retry
     return Finding(reasons.BACKUP_FAILED, cause, step, ref(claim, "PersistentVolumeClaim"))
 
 

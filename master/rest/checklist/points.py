@@ -15,7 +15,7 @@ from kybern.api.records.nodes import node_findings
 from kybern.api.records.routes.checklist import Checklist, Point, PointState
 from kybern.api.types import Deployment, Node, Object, Pod
 from kybern.api.wellknown import ANNOTATION_HELM_RELEASE, LABEL_COMPOSE_PROJECT
-from kybern.backups import consistency
+from kybern.backups import consistency, coverage
 from kybern.config.rules.volume_backup import NEVER
 from kybern.explain import calendar, compose, helm
 from kybern.explain.control_plane import MasterReport
@@ -247,8 +247,11 @@ def _backups(facts: Facts) -> _Verdict:
         return _Verdict("open", "The cluster itself has no current backup at the destination.", "kybern backup run")
     bound = [claim for claim in claims if claim.wanted.get("volumeName") and _needs_backups(claim)]
     if unsaved := [claim for claim in bound if not _is_backed_up(claim, settings.destination)]:
-        command = f"kybern backup volume run {argument(unsaved[0].name)} -n {unsaved[0].namespace}"
-        return _Verdict("open", f"These claims are in no backup: {_names(unsaved)}.", command)
+        first, detail = unsaved[0], f"These claims are in no backup: {_names(unsaved)}."
+        if any(v.name == first.wanted["volumeName"] and coverage.is_foreign(v) for v in _known(facts.volumes)):
+            step = backups.exemption(first)
+            return _Verdict("open", f"{detail} Kybern cannot back up {first.key}. {step.text}.", step.command)
+        return _Verdict("open", detail, f"kybern backup volume run {argument(first.name)} -n {first.namespace}")
     return _Verdict("done", f"The cluster's last backup is {ago(status.succeeded, facts.now)} old.")
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PROVISIONED_BY, VOLUME_HOLD
 from kybern.api.records import record_json
-from kybern.api.records.backups import backup_state, recovery, volume_transfers
+from kybern.api.records.backups import backup_state, recovery, volume_backups, volume_transfers
 from kybern.config.models import VolumeBackup
 from kybern.explain.kinds import backups
 from kybern.explain.model import State
@@ -26,6 +26,16 @@ async def test_a_failed_backup_is_the_claims_problem_and_not_its_pods():
     cluster = database("ready", pod_node="", error="the pre-hook failed")
     assert "the pre-hook failed" in (await cluster.why("pvc", "data", "shop")).finding.cause
     assert (await cluster.why("pod", "db-0", "shop")).finding.reason != "BackupFailed"
+
+
+async def test_the_advice_for_a_volume_that_kybern_cannot_back_up_ends_the_finding():
+    cluster = database("ready", error="volume pv is not of the provisioner kybern.io/local")
+    await cluster.patch(PERSISTENT_VOLUMES, "pv", {"metadata": {"annotations": {PROVISIONED_BY: "nfs"}}}, "")
+    command = (await cluster.why("pvc", "data", "shop")).finding.next.command
+    assert command == "kubectl -n shop annotate pvc data --overwrite backup.kybern.io/schedule=never"
+    exempt = {"metadata": {"annotations": {volume_backups.SCHEDULE: "never"}}}
+    await cluster.patch(PERSISTENT_VOLUME_CLAIMS, "data", exempt, "shop")
+    assert (await cluster.why("pvc", "data", "shop")).finding is None
 
 
 @pytest.mark.parametrize(

@@ -30,6 +30,7 @@ DESTINATION = "/mnt/backup"
 WEB = {"name": "web", "namespace": "shop"}
 CLAIMED = [{"name": "data", "persistentVolumeClaim": {"claimName": "web"}}]
 FILES = (("master.crt", 2032), ("ca.crt", 2040))
+NFS_VOLUME = msgspec.convert({"metadata": {"name": "v"}, "spec": {"nfs": {}}}, AnyObject)
 ALWAYS_UNCHECKED = {"backup-password", "drill", "exposure"}
 
 
@@ -145,6 +146,8 @@ def test_a_prepared_cluster_has_done_all_that_can_be_checked() -> None:
         ({"cluster_backups": {}}, "backups", "open", "kybern backup run"),
         ({"claims": [claim("/mnt/former")]}, "backups", "open", "volume run web -n shop"),
         ({"claims": [claim(error="no space")]}, "backups", "open", "web"),
+        ({"claims": [claim("")], "volumes": [NFS_VOLUME]}, "backups", "open", "annotate pvc web"),
+        ({"claims": [claim(error="refused")], "volumes": [NFS_VOLUME]}, "backups", "open", "annotate pvc web"),
         ({"plane": plane(fault=reasons.CLUSTER_BACKUP_FAILED)}, "backups", "open", "repair"),
         ({"pods": [pod(pause="false")]}, "databases", "open", "edit deployment/web"),
         ({"pods": [pod(image="wiki", pause="false")]}, "databases", "unchecked", "edit deployment/web"),

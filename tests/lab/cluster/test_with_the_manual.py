@@ -59,7 +59,6 @@ def test_the_pages_about_daily_use(cluster: Cluster, tmp_path: Path) -> None:
         *session("docs/ingress.md", "If it forwards TCP"),
         *session("docs/ingress.md", "If it speaks HTTP"),
         "kybern config unset ingress",
-        *session("docs/storage.md"),
     ]
     try:
         _type(cluster, commands, tmp_path)

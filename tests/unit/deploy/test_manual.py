@@ -24,7 +24,9 @@ def test_every_command_in_a_code_block_is_run_by_a_test() -> None:
         for call in ast.walk(ast.parse(source)):
             if isinstance(call, ast.Call) and (name := ast.unparse(call.func)) in ("typed", "session"):
                 words = [ast.literal_eval(argument) for argument in call.args]
-                run |= {typed(*words)} if name == "typed" else set(session(*words))
+                commands = {typed(*words)} if name == "typed" else set(session(*words))
+                assert commands, f"a test types nothing with {ast.unparse(call)}"
+                run |= commands
     untested = [f"{page}: {c}" for page in PAGES for c in session(page) if c not in run and not _RUNNERS.match(c)]
     assert untested == []
 

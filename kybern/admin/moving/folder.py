@@ -1,4 +1,4 @@
-"""Reads and writes the folder of an exported namespace, a released format (docs/moving-data.md). Functions block.
+"""Reads and writes the folder of an exported namespace, a released format (docs/leaving.md). Functions block.
 
 The folder has a YAML manifest for each object, a tar archive for each claim and pushed image, and the index
 `export.json`, which lists the archives. Users may edit and delete the manifests. The archives must match the sizes and

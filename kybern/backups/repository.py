@@ -34,7 +34,7 @@ IMAGES = "_images"
 # minutes. restic's own test for a stale lock takes thirty minutes, and compares the clocks of two machines.
 LOCK_TIMEOUT = 360.0
 
-_TURNS: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+TURNS: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,7 @@ class Repository:
         self.name = name
         self.location = f"{link.access.location.rstrip('/')}/{name}"
         # Writers in this process hold this lock, unless the controller's queue already serializes them.
-        self.turn = _TURNS.setdefault(self.location, asyncio.Lock())
+        self.turn = TURNS.setdefault(self.location, asyncio.Lock())
 
     @property
     def secret(self) -> bool:

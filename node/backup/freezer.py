@@ -109,10 +109,10 @@ class ContainerFreezer:
                 await stack.enter_async_context(self._turns.setdefault(pod_uid, asyncio.Lock()))
             for hook in hooks:
                 with _as_pause_error(hook):
-                    await self._find(hook, pause, stack)
+                    await self.find_container(hook, pause, stack)
             yield pause
 
-    async def _find(self, hook: pb.BackupHook, pause: Pause, stack: contextlib.AsyncExitStack) -> None:
+    async def find_container(self, hook: pb.BackupHook, pause: Pause, stack: contextlib.AsyncExitStack) -> None:
         """Add a hook's container to a pause if it is running, and record it on disk until `stack` is closed."""
         ref = hook.container
         try:
@@ -145,7 +145,7 @@ class ContainerFreezer:
                 try:
                     for hook in pause.hooks:
                         with _as_pause_error(hook):
-                            await self._freeze(hook, pause, deadline, stack)
+                            await self.freeze_container(hook, pause, deadline, stack)
                     yield
                 finally:
                     # All containers are thawed at once here, because the exit stack would wait for one after the other.
@@ -160,7 +160,7 @@ class ContainerFreezer:
                 raise
         raise too_long(strictest, "took longer")
 
-    async def _freeze(
+    async def freeze_container(
         self, hook: pb.BackupHook, pause: Pause, deadline: float, stack: contextlib.AsyncExitStack
     ) -> None:
         """Freeze a hook's container if it is running, until `stack` is closed."""

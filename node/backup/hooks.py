@@ -117,7 +117,7 @@ class Hooks:
             async with contextlib.AsyncExitStack() as stack:
                 for hook in sorted(hooks, key=lambda hook: hook.container.pod_uid):
                     if (hook.pre or hook.post) and not over.is_set():
-                        await stack.enter_async_context(self._around(hook, warnings))
+                        await stack.enter_async_context(self.around_one(hook, warnings))
                 ready.set()
                 await over.wait()
 
@@ -147,7 +147,7 @@ class Hooks:
         return task
 
     @contextlib.asynccontextmanager
-    async def _around(self, hook: pb.BackupHook, warnings: list[str]) -> AsyncIterator[None]:
+    async def around_one(self, hook: pb.BackupHook, warnings: list[str]) -> AsyncIterator[None]:
         """Lock one pod, record its post-hook on disk, and run its hooks before and after the block."""
         ref = hook.container
         pod, name = PodIdentity(ref.namespace, ref.pod, ref.pod_uid), name_of(ref.container, ref.pod)

@@ -237,7 +237,7 @@ class VolumeSteps:
         """Return whether a repository is in a directory on the file system of a path."""
         if not is_directory(location):
             return False
-        return await self._prober.run(Path(location), lambda: _device(Path(location)) == _device(path))
+        return await self._prober.run(Path(location), lambda: device_of(Path(location)) == device_of(path))
 
     async def _digest(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
         """Hash a volume's contents and metadata, and list what a backup would not preserve."""
@@ -493,6 +493,6 @@ def _path(request: pb.VolumeRequest) -> Path:
     return path
 
 
-def _device(path: Path) -> int:
+def device_of(path: Path) -> int:
     """Return the device number of the file system that holds a path."""
     return path.stat().st_dev

@@ -122,12 +122,12 @@ async def run_inline(work: Callable[[], T]) -> T:
     return work()
 
 
-_POOL = DiskPool()
+POOL = DiskPool()
 
 
 async def run_in_thread(work: Callable[[], T]) -> T:
     """`Blocking` in the pool for disk work, where a call that hangs delays no other."""
-    return await _POOL.run(work)
+    return await POOL.run(work)
 
 
 class MakeRoom(Protocol):

@@ -245,7 +245,7 @@ class Saved:
         self._scratch = scratch
         self._output = output
         # By claim, the id of its backup.
-        self._backups: dict[str, str] = {}
+        self.backup_ids: dict[str, str] = {}
         self._images = ""
 
     async def read_snapshot(self) -> Snapshot:
@@ -261,13 +261,13 @@ class Saved:
         claims = [one for one in objects.chosen(every, name) if one.plural == objects.CLAIMS]
         of_state = backup if self._choice.prefix else None
         awaited = await self._source.awaited(claims, of_state, snapshot.notes.append, [namespace])
-        self._backups = {key.name: one.backup for key, one in awaited.items() if one.backup}
-        listed = await self._source.destination.repository(name).backups() if len(self._backups) > 1 else ()
+        self.backup_ids = {key.name: one.backup for key, one in awaited.items() if one.backup}
+        listed = await self._source.destination.repository(name).backups() if len(self.backup_ids) > 1 else ()
         moments = {each.id: each.moment for each in listed if each.consistent and not each.apart}
-        snapshot.moments = {claim: moments.get(saved) or saved for claim, saved in self._backups.items()}
+        snapshot.moments = {claim: moments.get(saved) or saved for claim, saved in self.backup_ids.items()}
         self._images = backup.tags.get(IMAGES_TAG, "")
         for claim in claims:
-            if claim.name not in self._backups:
+            if claim.name not in self.backup_ids:
                 snapshot.unreadable[claim.name] = "it has no backup"
             elif os.geteuid() != 0:
                 snapshot.unreadable[claim.name] = "only root can restore its files here with their owners"
@@ -281,7 +281,7 @@ class Saved:
 
         `restic dump` is not used, because it would lose holes, hard links, and the owner of the volume's root folder.
         """
-        repository, backup = self._source.destination.repository(self._choice.namespace), self._backups[claim]
+        repository, backup = self._source.destination.repository(self._choice.namespace), self.backup_ids[claim]
         listing, restic = await repository.listing_with(backup), Restic(await repository.access(), self._source.cache)
         if not (original := listing.paths.get(backup)):
             raise UserError(f"the backup {backup[:8]} of claim {claim} is gone")

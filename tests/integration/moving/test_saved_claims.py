@@ -40,7 +40,7 @@ async def test_restic_cannot_write_outside_its_folder(site: Site, out: Path, mon
     misled.chmod(0o755)
     monkeypatch.setattr(restic, "find_program", lambda: misled)
     saved = sources.Saved(source, "shop", "", out / "scratch", Said())
-    saved._backups = {"data": backup.id}
+    saved.backup_ids = {"data": backup.id}
     with Receiver(targets.Folder(out / "data"), lambda *_: None) as receiver:
         await saved.read_claim("data", receiver)
     assert victim.read_text() == "mine"

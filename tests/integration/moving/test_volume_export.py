@@ -237,7 +237,7 @@ async def test_files_that_change_are_sent_again_as_of_one_moment(
         if not paused:
             (volume / f"row-{len(archives)}").touch()
 
-    monkeypatch.setattr(ContainerFreezer, "_freeze", freeze)
+    monkeypatch.setattr(ContainerFreezer, "freeze_container", freeze)
     hook = pb.BackupHook(may_pause=True, timeout=1 if way == "pause too short" else 60)
     request = pb.VolumeRequest(
         step=pb.VolumeRequest.EXPORT,

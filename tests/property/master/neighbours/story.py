@@ -72,7 +72,7 @@ async def _play(seed, folder, with_b):
     with (
         scenario._logging_to(history),
         stand_ins.in_place(seed, lambda _: None),
-        mock.patch.object(Hooks, "_around", _run_hook),
+        mock.patch.object(Hooks, "around_one", _run_hook),
     ):
         try:
             await scenario._start(rig)

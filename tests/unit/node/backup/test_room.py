@@ -33,7 +33,7 @@ def disk(tmp_path, monkeypatch):
     async def unconfined(path, **_):
         yield SimpleNamespace(path=path)
 
-    monkeypatch.setattr("node.volumes.interface._POOL", SimpleNamespace(run=run_inline))
+    monkeypatch.setattr("node.volumes.interface.POOL", SimpleNamespace(run=run_inline))
     monkeypatch.setattr("node.backup.steps.confined", unconfined)
     monkeypatch.setattr("node.backup.steps.command", SimpleNamespace(run_async=lambda *_, **__: asyncio.sleep(0)))
     return Disk(tmp_path)

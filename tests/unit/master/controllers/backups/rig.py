@@ -24,7 +24,7 @@ from kybern.backups.errors import (
     from_message,
     to_status,
 )
-from kybern.backups.repository import _TURNS
+from kybern.backups.repository import TURNS
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.config.live import LiveSettings
@@ -168,7 +168,7 @@ class Rig(World):
     async def database(self, annotations=None, nodes=3, volumes=("data",)):
         """A StatefulSet of one pod, whose volumes hold "rows"."""
         # An earlier test's locks belong to its event loop, and stay until the garbage collector comes.
-        _TURNS.clear()
+        TURNS.clear()
         self.client.put(*classes()[0])
         document = deployment("db", 1)
         document["spec"]["template"]["metadata"]["annotations"] = annotations or {}

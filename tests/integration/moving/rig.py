@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PROVISIONED_BY, VOLUME_IDENTITY
@@ -27,6 +28,7 @@ from kybern.config.new_cluster import new_cluster
 from kybern.document import Document
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups.repository import Destinations
+from node.backup.scratch import Scratch
 from node.backup.steps import VolumeSteps
 from node.runtime.fake.runtime import FakeRuntime
 from node.serving.service import NodeAgentServer
@@ -46,6 +48,7 @@ class Site:
     served: Served
     agent: NodeAgentServer
     steps: VolumeSteps
+    disks: RoomyDisks
     settings: LiveSettings
     folder: Path
 
@@ -125,11 +128,11 @@ class RoomyDisks:
         return False
 
 
-def steps_in(folder: Path) -> VolumeSteps:
-    """A node's steps, with room for temporary copies."""
+def steps_in(folder: Path, disks: Any = None) -> VolumeSteps:
+    """A node's steps, with room for temporary copies unless `disks` refuse it."""
     (folder / "node/backups").mkdir(parents=True)
     steps = VolumeSteps(folder / "node", FakeRuntime(SystemClock(), 0))
-    steps.reader.scratch._disks = RoomyDisks()
+    steps.reader.scratch = Scratch(folder / "node/backups", disks or RoomyDisks())
     return steps
 
 
@@ -145,13 +148,13 @@ async def site_in(folder: Path) -> AsyncIterator[Site]:
             world.server.handlers, world.server.authenticator, folder, client=world.client, settings=settings
         ) as rest,
     ):
-        address, steps = f"127.0.0.1:{free_port()}", steps_in(folder)
+        address, steps = f"127.0.0.1:{free_port()}", steps_in(folder, disks := RoomyDisks())
         await register(world, "n1", address)
         agent = NodeAgentServer(address, node_tls(folder, "n1"), FakeRuntime(SystemClock(), 0), name="n1")
         agent.service.volume_step = steps.run
         await agent.start()
         try:
-            yield Site(world, rest, agent, steps, settings, folder)
+            yield Site(world, rest, agent, steps, disks, settings, folder)
         finally:
             await agent.stop(0)
             await steps.close()

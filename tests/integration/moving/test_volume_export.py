@@ -11,7 +11,6 @@ import os
 import tarfile
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import pytest
 
@@ -21,16 +20,17 @@ from kybern.api.errors import StatusError
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.records.backups.volume_transfers import PAUSE, new_claim
 from kybern.api.records.routes.volume_exports import EXPORT_PATH, Note
-from kybern.backups.errors import BackupError
-from kybern.backups.steps import UNKNOWN_STEP
+from kybern.clock import SystemClock
 from kybern.errors import UserError
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.volume_steps import Send
 from master.rest.volume_exports import MAX_EXPORTS_PER_NAMESPACE
+from node.agent.prober.pauses import Pauses
 from node.backup.freezer import ContainerFreezer, Pause
+from node.runtime.fake.runtime import FakeRuntime
 from node.volumes import identity
 from tests.integration.logs.site import make, register
-from tests.integration.moving.rig import Site, fill, listing, steps_in
+from tests.integration.moving.rig import RoomyDisks, Site, fill, listing, steps_in
 from tests.integration.rest.agent import FakeAgent, start_agent
 from tests.integration.rest.serving import node_tls
 from tests.integration.ui.cluster import token
@@ -118,7 +118,7 @@ async def test_a_backup_is_exported_to_those_who_could_restore_it(site: Site, vo
             await export(site, out / "refused", claim, bearer=bearer, backup=backup.id)
     await site.world.client.delete(PERSISTENT_VOLUME_CLAIMS, "data", "shop")
     await export(site, out / "earlier.tar", backup=earlier.id)
-    site.steps.reader.scratch._disks.has_room = False  # type: ignore[union-attr]
+    site.disks.has_room = False
     with pytest.raises(UserError, match="no disk of the node has"):
         await export(site, out / "refused", backup=own.id)
     assert list(site.folder.rglob("*.reading")) == []
@@ -219,8 +219,8 @@ async def test_files_that_change_are_sent_again_as_of_one_moment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
     identity.write(volume := tmp_path / "volumes/data", "one")
-    steps, archives, paused = steps_in(tmp_path), list[bytearray](), list[bool]()
-    steps.reader.scratch._disks.has_room = way == "copy"  # type: ignore[union-attr]
+    (disks := RoomyDisks()).has_room = way == "copy"
+    steps, archives, paused = steps_in(tmp_path, disks), list[bytearray](), list[bool]()
     monkeypatch.setattr("node.backup.volume_reader.WATCH_DELAYS", (0,))
 
     async def freeze(_: Any, __: Any, pause: Pause, ___: float, stack: contextlib.AsyncExitStack) -> None:
@@ -263,7 +263,8 @@ async def test_an_export_leaves_the_next_backup_its_note_of_mapped_files(tmp_pat
 
 
 async def test_the_pauses_of_a_backup_and_an_export_take_turns(tmp_path: Path) -> None:
-    freezer, hooks, order = steps_in(tmp_path).reader._freezer, [pb.BackupHook(timeout=60)], []
+    freezer = ContainerFreezer(tmp_path, FakeRuntime(SystemClock(), 0), Pauses())
+    hooks, order = [pb.BackupHook(timeout=60)], []
 
     async def pause(name: str) -> None:
         async with freezer.prepared(hooks):
@@ -293,9 +294,8 @@ async def test_only_one_file_or_folder_of_a_backup_is_restored_and_sent(site: Si
     for only, backup_id in (("../a", backup.id), ("/a", backup.id), ("a", "")):
         with pytest.raises(StatusError, match="a path within a backup"):
             await export(site, out / "refused", backup=backup_id, only=only)
-    of_an_older_agent = BackupError(f"this node {UNKNOWN_STEP} {pb.VolumeRequest.EXPORT_PART}")
-    with (
-        mock.patch.object(site.steps, "_export_backup", side_effect=of_an_older_agent),
-        pytest.raises(UserError, match="too old"),
-    ):
+
+    # Without a receiver for the archive, the steps know no export, and so they answer as an older agent does.
+    site.agent.service.volume_step = lambda request, _send=None: site.steps.run(request)
+    with pytest.raises(UserError, match="too old"):
         await export(site, out / "refused", backup=backup.id, only="a")

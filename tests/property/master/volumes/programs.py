@@ -3,6 +3,7 @@
 import asyncio
 import math
 import os
+from pathlib import Path
 
 import msgspec
 
@@ -111,12 +112,10 @@ class FakeTar:
             self._disk.allocate(target.path / name, size, self._disk.transfers[identity])
 
 
-async def pack(export, _stderr):
+async def pack(command, take, _stderr):
     """Replaces the run of tar that reads an entry of the trash."""
-    export._piece = archive_of(export.entry.data)
-    export._taken.clear()
-    export._ready.set()
-    await export._taken.wait()
+    (folder,) = (word.removeprefix("--chdir=") for word in command if word.startswith("--chdir="))
+    await take(archive_of(Path(folder)))
     return 0
 
 

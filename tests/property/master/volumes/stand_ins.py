@@ -121,7 +121,7 @@ def in_place(seed, on_removal, engine=None):
         "node.backup.steps.command": SimpleNamespace(run_async=_run_program),
         "node.backup.steps.device_of": str,
         "node.backup.steps.SystemClock": LoopClock,
-        "node.backup.trash_steps._Export._pack": programs.pack,
+        "node.backup.trash_steps.packer": SimpleNamespace(run=programs.pack),
         "node.backup.freezer.ContainerFreezer.find_container": lambda *_: system_call(),
         "node.backup.freezer.ContainerFreezer.freeze_container": programs.freeze,
         "node.backup.processes.mapped_files": lambda *_: {},

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 
 from kybern import reasons
 from kybern.api import wellknown
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, VOLUME_HOLD, VOLUME_IDENTITY
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD, VOLUME_IDENTITY
 from kybern.api.records import record_json, replication
 from kybern.api.records.backups import backup_state, recovery, volume_backups, volume_transfers
 from kybern.api.records.backups.backup_state import MaintenanceRecord, Status
@@ -28,6 +28,7 @@ from kybern.formatting import ago, argument, count, kubectl, ref, sentence, seve
 # For so long, the backups of a deleted namespace are nothing to report: bringing it back is what they are for.
 _NOTICE_DAYS = 7
 _ORPHAN_AGE = timedelta(days=90)
+_RETAIN = '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'
 
 
 def _command(namespace: str, *words: str) -> str:
@@ -146,6 +147,10 @@ def deleted_in_use(world: ClusterState, claim: Object) -> Iterator[Finding]:
         cause = f"The claim {claim.name} was deleted, and is removed as soon as pod {users[0].name} is replaced."
         text = "If that was a mistake, back the claim up now, and restore it once it is gone"
         step = Next(text, _command(claim.namespace, "run", claim.name))
+        whole = world.get(PERSISTENT_VOLUME_CLAIMS, AnyObject, claim.name, claim.namespace)
+        if whole is not None and (volume := _foreign_volume(world, whole)) is not None:
+            text = "Kybern cannot back its volume up. If the deletion was a mistake, keep the volume for a new claim"
+            step = Next(text, kubectl("", "patch", "pv", volume.name, "-p", _RETAIN))
         yield Finding(reasons.CLAIM_DELETED_IN_USE, cause, step, severity=Severity.WARNING)
 
 
@@ -154,8 +159,13 @@ def failed_backup(world: ClusterState, claim: AnyObject) -> Finding | None:
     last = volume_backups.last_backup(claim.metadata.annotations)
     if last is None or not last.error:
         return None
+    return _failed(claim, world.now, is_foreign=_foreign_volume(world, claim) is not None)
+
+
+def _foreign_volume(world: ClusterState, claim: AnyObject) -> AnyObject | None:
+    """The claim's volume, if the user may read it and Kybern cannot back it up."""
     volume = world.peek(PERSISTENT_VOLUMES, AnyObject, claim.wanted.get("volumeName") or "-", "")
-    return _failed(claim, world.now, is_foreign=volume is not None and coverage.is_foreign(volume))
+    return volume if volume is not None and coverage.is_foreign(volume) else None
 
 
 def exemption(claim: AnyObject) -> Next:

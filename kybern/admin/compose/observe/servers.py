@@ -14,7 +14,8 @@ from kybern.admin.compose.ownership import Document
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.pods import node_affinity
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
-from kybern.api.types import Node, Pod
+from kybern.api.types import Node, Object, Pod
+from kybern.backups import coverage
 from kybern.claims.users import claims_of
 
 
@@ -25,6 +26,8 @@ class Servers:
     nodes: Sequence[Node] = ()
     # By claim, the nodes from which its data can be reached. A claim that is missing here suits every node.
     homes: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    # The claims whose volumes Kybern has not provisioned, and so can neither back up nor move.
+    foreign: frozenset[str] = frozenset()
 
 
 def pod_of(workload: Document) -> Pod:
@@ -40,27 +43,38 @@ def takes_pods(node: Node, pod: Pod) -> bool:
 async def read_servers(
     client: ProjectClient, nodes: Sequence[Node], state: State, changed: Sequence[Document]
 ) -> Servers:
-    """Read which nodes have the claims of the `changed` workloads. Raises StatusError.
+    """Read which nodes have the project's claims, if that matters to a `changed` workload. Raises StatusError.
 
-    A workload that every node can take is skipped, because the place of its data cannot keep it from running.
+    It does not matter to a workload without claims, or to one that every node can take. Otherwise all claims are read,
+    because those of unchanged workloads may have to move along.
     """
-    claims = set[str]()
-    for workload in changed:
-        pod = pod_of(workload)
-        if not all(takes_pods(node, pod) and node_affinity.matches_node_affinity(pod, node) for node in nodes):
-            claims.update(claims_of(workload["spec"]["template"]["spec"]))
-    bound = {name: each["spec"].get("volumeName") for name, each in state.claims.items() if name in claims}
-    found = await asyncio.gather(*(_nodes_of(client, volume, nodes) for volume in bound.values()))
-    return Servers(nodes, {claim: home for claim, home in zip(bound, found, strict=True) if home is not None})
+    if not any(_depends_on_its_data(workload, nodes) for workload in changed):
+        return Servers(nodes)
+    bound = {name: each["spec"].get("volumeName") for name, each in state.claims.items()}
+    found = await asyncio.gather(*(_read_volume(client, name) for name in bound.values()))
+    volumes = {claim: volume for claim, volume in zip(bound, found, strict=True) if volume is not None}
+    homes = {claim: home for claim, volume in volumes.items() if (home := _nodes_of(volume, nodes)) is not None}
+    foreign = (claim for claim, volume in volumes.items() if coverage.is_foreign(msgspec.convert(volume, Object)))
+    return Servers(nodes, homes, frozenset(foreign))
 
 
-async def _nodes_of(client: ProjectClient, name: str | None, nodes: Sequence[Node]) -> frozenset[str] | None:
+def _depends_on_its_data(workload: Document, nodes: Sequence[Node]) -> bool:
+    pod = pod_of(workload)
+    runs_anywhere = all(takes_pods(node, pod) and node_affinity.matches_node_affinity(pod, node) for node in nodes)
+    return bool(claims_of(workload["spec"]["template"]["spec"])) and not runs_anywhere
+
+
+async def _read_volume(client: ProjectClient, name: str | None) -> Document | None:
+    """Read a volume; None if there is none, or the user may not read it."""
     try:
-        volume = await client.api.find(PERSISTENT_VOLUMES, name, "") if name else None
+        return await client.api.find(PERSISTENT_VOLUMES, name, "") if name else None
     except StatusError as error:
         if error.reason != Reason.FORBIDDEN:
             raise
         return None
-    if volume is None or not (required := volume["spec"].get("nodeAffinity", {}).get("required")):
+
+
+def _nodes_of(volume: Document, nodes: Sequence[Node]) -> frozenset[str] | None:
+    if not (required := volume["spec"].get("nodeAffinity", {}).get("required")):
         return None
     return frozenset(node.name for node in nodes if node_affinity.matches(required, node))

@@ -38,3 +38,19 @@ async def test_a_terminating_claim_is_a_finding_unless_its_pod_goes_too(pod_meta
         cluster.add(one.document)
     finding = (await cluster.why("pvc", "data", "shop")).finding
     assert (finding and finding.reason) == reason
+
+
+async def advice_for_deleted_claim(source):
+    cluster = Cluster()
+    for one in (*claim_and_volume("data", source, meta=DELETED), pod_with("data")):
+        cluster.add(one.document)
+    return (await cluster.why("pvc", "data", "shop")).finding.next
+
+
+async def test_the_advice_for_a_terminating_claim_is_a_backup():
+    assert (await advice_for_deleted_claim(None)).command == "kybern backup volume run data -n shop"
+
+
+async def test_a_terminating_claim_that_kybern_cannot_back_up_is_advised_to_keep_its_volume():
+    advice = await advice_for_deleted_claim({"nfs": {"server": "files", "path": "/data"}})
+    assert advice.command == """kubectl patch pv pv-data -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'"""

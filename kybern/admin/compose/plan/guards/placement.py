@@ -125,14 +125,20 @@ def _volumes_elsewhere(workload: Document, state: State, servers: Servers, allow
     problem = f"it may run on {several([node.name for node in allowed])}, but the data of {several(away)}"
     problem += f" is on {several(where) or 'a server that is gone'}"
     ready = {node.name for node in servers.nodes if node.ready}
-    if lost := [claim for claim in away if ready.isdisjoint(homes[claim])]:
+    lost = [claim for claim in away if ready.isdisjoint(homes[claim])]
+    # A volume such as an NFS share is reached from every node, so it neither moves nor ties its users together.
+    staying = servers.foreign.difference(homes)
+    users = _sharing(state.workloads, away, staying)
+    claims = dict.fromkeys((*away, *(claim for each in users for claim in _claims_of(each) if claim not in staying)))
+    if foreign := [claim for claim in lost or claims if claim in servers.foreign]:
+        text = f"{problem}. Kybern cannot move or restore {several(foreign)}, whose data it has not provisioned"
+        return _Obstacle(_PLACEMENT, text, is_of_a_server=bool(lost))
+    if lost:
         volumes = " ".join(claim_argument(state.namespace, claim) for claim in lost)
         fence = "".join(f" --fence {argument(name)}" for name in where[:1])
         restore = f"kybern backup volume restore {volumes} --to {argument(target)} --overwrite{fence}"
         text = f"{problem}. Only if that server is off for good, continue with the last backup: `{restore}`"
         return _Obstacle(_PLACEMENT, text, is_of_a_server=True)
-    users = _sharing(state.workloads, away)
-    claims = dict.fromkeys((*away, *(claim for each in users for claim in _claims_of(each))))
     volumes = " ".join(claim_argument(state.namespace, claim) for claim in claims)
     move = f"kybern volume move {volumes} --to {argument(target)} && kybern compose up -d"
     if not users:
@@ -146,10 +152,10 @@ def _volumes_elsewhere(workload: Document, state: State, servers: Servers, allow
     return _Obstacle(_PLACEMENT, f"{problem}. To move the data: `{steps}`. {way_back}")
 
 
-def _sharing(workloads: Sequence[Document], claims: Sequence[str]) -> list[Document]:
+def _sharing(workloads: Sequence[Document], claims: Sequence[str], staying: frozenset[str]) -> list[Document]:
     """Return the workloads that must move with these claims: their users, and all that share any claim with those."""
     reached, found = set(claims), list[Document]()
     while more := [each for each in workloads if each not in found and not reached.isdisjoint(_claims_of(each))]:
         found += more
-        reached.update(claim for each in more for claim in _claims_of(each))
+        reached.update(claim for each in more for claim in _claims_of(each) if claim not in staying)
     return found

@@ -1,12 +1,15 @@
 """A deploy is refused if it can foresee that no node can run a service."""
 
+from unittest.mock import AsyncMock, Mock
+
 import msgspec
 import pytest
 
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.notes import Weight
-from kybern.admin.compose.observe.servers import Servers
+from kybern.admin.compose.observe.servers import Servers, read_servers
 from kybern.admin.compose.plan.guards import placement
+from kybern.api.kinds.core.volumes import PROVISIONED_BY, PROVISIONER
 from kybern.api.types import Node
 from kybern.api.wellknown import LABEL_HOSTNAME
 
@@ -27,10 +30,11 @@ def service(on="", *, name="db", claims=("rows",), memory="0", ready=1):
     return {"kind": "StatefulSet", "metadata": {"name": name}, "spec": spec, "status": {"readyReplicas": ready}}
 
 
-def judge(wanted, *present, nodes=None, force=False):
+def judge(wanted, *present, nodes=None, force=False, foreign=()):
     """Return the guard's notes about the `wanted` workload, while all data is on n1."""
     state = State("shop", {("StatefulSet", each["metadata"]["name"]): each for each in present}, {}, namespace="shop")
-    servers = Servers(nodes or [node("n1"), node("n2")], dict.fromkeys(("rows", "dumps"), frozenset({"n1"})))
+    homes = dict.fromkeys(("rows", "dumps"), frozenset({"n1"}))
+    servers = Servers(nodes or [node("n1"), node("n2")], homes, frozenset(foreign))
     return list(placement.notes(state, [wanted], servers, force=force))
 
 
@@ -72,6 +76,32 @@ def test_a_lost_server_does_not_stop_the_apply_and_the_note_names_the_restore():
     (note,) = judge(service("n2"), service("n1", ready=0), nodes=[node("n1", ready="Unknown"), node("n2")])
     assert note.weight is Weight.DATA
     assert "`kybern backup volume restore shop/rows --to n2 --overwrite --fence n1`" in note.text
+
+
+@pytest.mark.parametrize("ready", ["True", "Unknown"])
+def test_a_volume_that_kybern_has_not_provisioned_gets_no_command_that_would_fail(ready):
+    (note,) = judge(service("n2"), service("n1"), nodes=[node("n1", ready=ready), node("n2")], foreign=["rows"])
+    assert note.text.endswith("is on n1. Kybern cannot move or restore rows, whose data it has not provisioned")
+
+
+def test_a_move_is_not_advised_if_such_a_volume_would_have_to_go_along():
+    (note,) = judge(service("n2"), service("n1"), service(name="dumper", claims=("rows", "dumps")), foreign=["dumps"])
+    assert "Kybern cannot move or restore dumps" in note.text
+
+
+def test_a_volume_that_every_server_reaches_stays_out_of_the_move():
+    db, web = service("n2", claims=("rows", "share")), service(name="web", claims=("share", "dumps"))
+    (note,) = judge(db, service("n1", claims=("rows", "share")), web, foreign=["share"])
+    assert "stop db && kybern volume move shop/rows --to n2" in note.text
+
+
+async def test_the_volumes_of_unchanged_services_are_read_too_for_their_provisioner():
+    local = {"metadata": {"annotations": {PROVISIONED_BY: PROVISIONER}}, "spec": {}}
+    volumes = {"rows": local, "share": {"metadata": {}, "spec": {"nfs": {}}}}
+    client = Mock(api=Mock(find=AsyncMock(side_effect=lambda _, name, __: volumes[name])))
+    state = Mock(claims={name: {"spec": {"volumeName": name}} for name in volumes})
+    servers = await read_servers(client, [node("n1"), node("n2")], state, [service("n2")])
+    assert servers.foreign == {"share"}
 
 
 def replicas(count, **spec):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import re
@@ -22,6 +21,7 @@ from lab.cluster.state import KYBERN_STORE, Lab
 from lab.cluster.status import healthy, status
 from lab.demo import Answers, count, request_node_port
 from lab.environment import environment
+from tests.closing_loop import run_and_close
 from tests.integration.kubectl import FEWER_COLLECTIONS
 from tests.lab.labs import ROOT, LabCommand
 from tests.waiting import eventually
@@ -170,7 +170,7 @@ class Cluster:
                 self.command("kill", one.host, one.daemon, "--signal", "CONT")
         if not healthy(daemons):
             self.command("up", timeout=300)
-        self.until(lambda: asyncio.run(self._settled()), "all masters answer, and all nodes take pods")
+        self.until(lambda: run_and_close(self._settled()), "all masters answer, and all nodes take pods")
 
     async def _settled(self) -> bool:
         """The balancer may choose any master, and a list takes one that has caught up with the store."""

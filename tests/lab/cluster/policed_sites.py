@@ -16,6 +16,7 @@ from kybern.client.rest import Api
 from lab.cluster import state
 from lab.host.names import Names
 from lab.kubectl import ensure_kubectl
+from tests.closing_loop import run_and_close
 from tests.lab.cluster.clusters import Cluster
 from tests.lab.labs import PATIENT, LabCommand
 from tests.unit.node.network.policies.generated import PORT
@@ -110,4 +111,4 @@ def explained(cluster: Cluster, namespaces: Iterable[str], kind: str = "ingress"
 
         return dict(zip(names, await asyncio.gather(*map(why, names)), strict=True))
 
-    return asyncio.run(ask())
+    return run_and_close(ask())

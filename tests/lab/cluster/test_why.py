@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import subprocess
 import sys
@@ -17,6 +16,7 @@ import yaml
 from kybern.client.kubeconfig import read_access
 from kybern.client.rest import Api
 from lab.host import network
+from tests.closing_loop import run_and_close
 from tests.lab.cluster.clusters import Cluster
 from tests.lab.cluster.commands import kybern_json
 from tests.lab.cluster.failures import FAILURES
@@ -68,7 +68,7 @@ def ask(cluster: Cluster, path: str, name: str, namespace: str = "default") -> A
     """What the commands ask, without a process for each question."""
     kind, _, name = name.partition("/")
     api = Api(read_access([cluster.lab.kubeconfig]))
-    return asyncio.run(api.get(f"/kybern/v1/{path}", {"kind": kind, "name": name, "namespace": namespace}))
+    return run_and_close(api.get(f"/kybern/v1/{path}", {"kind": kind, "name": name, "namespace": namespace}))
 
 
 def why(cluster: Cluster, name: str, namespace: str = "default") -> Any:

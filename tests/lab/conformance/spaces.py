@@ -16,6 +16,7 @@ from kybern.client.kubeconfig import read_access
 from kybern.client.rest import Api, context_of
 from kybern.document import Document
 from lab.cluster.state import Lab
+from tests.closing_loop import run_and_close
 from tests.waiting import eventually, eventually_async
 
 T = TypeVar("T")
@@ -187,7 +188,7 @@ class Space:
 
     def run(self, pod: str, script: str, container: str = "main") -> str:
         """The output of a shell script, which must succeed."""
-        return asyncio.run(self._run(pod, script, container))
+        return run_and_close(self._run(pod, script, container))
 
     async def _run(self, pod: str, script: str, container: str) -> str:
         query = [("container", container), ("stdout", "true"), ("stderr", "true")]

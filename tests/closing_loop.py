@@ -2,9 +2,13 @@
 
 import asyncio
 import selectors
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 
-def run_and_close(work):
+def run_and_close(work: Coroutine[Any, Any, T]) -> T:
     """Like `asyncio.run`, but the loop goes on until every connection has closed.
 
     The REST client cancels its probe of a slow master once the request is answered. aiohttp then begins to close that

@@ -44,7 +44,9 @@ async def advice_for_deleted_claim(source):
     cluster = Cluster()
     for one in (*claim_and_volume("data", source, meta=DELETED), pod_with("data")):
         cluster.add(one.document)
-    return (await cluster.why("pvc", "data", "shop")).finding.next
+    finding = (await cluster.why("pvc", "data", "shop")).finding
+    assert finding is not None
+    return finding.next
 
 
 async def test_the_advice_for_a_terminating_claim_is_a_backup():

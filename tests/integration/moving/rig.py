@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PROVISIONED_BY, VOLUME_IDENTITY
@@ -131,9 +132,8 @@ class RoomyDisks:
 def steps_in(folder: Path, disks: Any = None) -> VolumeSteps:
     """A node's steps, with room for temporary copies unless `disks` refuse it."""
     (folder / "node/backups").mkdir(parents=True)
-    steps = VolumeSteps(folder / "node", FakeRuntime(SystemClock(), 0))
-    steps.reader.scratch = Scratch(folder / "node/backups", disks or RoomyDisks())
-    return steps
+    with mock.patch("node.backup.volume_reader.Scratch", lambda records, _: Scratch(records, disks or RoomyDisks())):
+        return VolumeSteps(folder / "node", FakeRuntime(SystemClock(), 0))
 
 
 @contextlib.asynccontextmanager

@@ -3,6 +3,34 @@
 # All conditions of a note must hold, and so must the `when` of its table; `!` negates one. Those in `check` show that
 # the note applies. Those in `ask` only show that it may, as for a note about the user's scripts.
 # Never change an `id`: a machine whose copy of this file has it counts as having the change already.
+before-0.7:
+  when: before-0.7
+  notes:
+  - id: trusted-networks-are-listed
+    if: machines outside the cluster that reach pods or cluster IPs by a route to a node, or use a node as their router
+    do: name their networks, as in `kybern config set trusted_networks=192.168.1.0/24`
+    else: nodes [drop their packets](../networking.md#trusted-networks)
+    check: [new-trusted_networks]
+  - id: backups-pause-pods
+    if: a pod that must never be paused, such as a member of a clustered database that fails over within 5 s
+    do: 'give it the annotation `backup.kybern.io/pause: "false"`, or run `kybern config set volume_backup_pause=never`'
+    else: a backup [pauses it](../backup.md#back-up-a-database-consistency) for up to 4 s if it writes meanwhile
+    check: [new-volume_backup_pause, backups, claims]
+  - id: tokens-last-a-year
+    if: a script that requests tokens for more than a year
+    do: run `kybern config set max_token_ttl=0`
+    else: new tokens last for a year. Those that exist stay valid
+    check: [new-max_token_ttl]
+  - id: tenants-stay-off-tainted-nodes
+    if: tenants who restore or import volumes onto tainted nodes before they create the pods
+    do: run `kybern config set tenant_placement=lenient`
+    else: they must [create the pod first](../backup.md#requests-of-tenants)
+    check: [new-tenant_placement, editors, tainted-nodes]
+  - id: pods-get-a-seccomp-filter
+    if: pods on containerd or CRI-O that make system calls which Docker's filter forbids, and name no seccomp profile
+    do: run `kybern config set pod_confinement=runtime`
+    else: their next containers get [the runtime's default filter](../install.md#containerd-and-other-runtimes)
+    check: [new-pod_confinement, cri-nodes]
 before-0.6:
   when: before-0.6
   notes:
@@ -235,11 +263,6 @@ before-0.5:
     do: after the upgrade, run `kybern config set ingress_ipv6=true`
     else: they do not answer on [IPv6](../ingress.md#ipv6), unless pods have an IPv6 range
     ask: [ingresses]
-  - id: pod-needs-more-30
-    if: a pod that needs more than 30 s to stop
-    do: 'set `shutdown_grace_seconds: 180` in each `node.yaml`'
-    else: it is killed after 30 s [at a shutdown](../workloads.md#when-a-machine-shuts-down)
-    ask: []
   - id: container-more-about-000
     if: 'a container with more than about 3,000 processes and threads for each GiB of its machine, even with `pids_limit:
       -1`'
@@ -340,33 +363,16 @@ before-0.4:
     do: repair the workload first, or run `kubectl drain` before it
     else: the command fails after five minutes, because it [keeps a replica serving](../reboots.md#the-drain)
     ask: [several-nodes]
-  - id: users-role-edit
-    if: users with the role `edit`
-    do: after the upgrade, run `kybern config set max_token_ttl=31536000`
-    else: they can request tokens that last for a century (`TokensUnlimited`)
-    check: [editors, '!max-token-ttl']
   - id: ci-job-runs-cluster
     if: a CI job that runs `kybern cluster up` with a new kubeconfig
     do: remove the users of its earlier runs, which `kybern user list` shows. If it reads `token` from that file, give
       it [a user of its own](../images.md#deploy-automatically-from-git-with-a-cicd-pipeline)
     else: those users stay administrators. The file has [the shared key](../access.md#your-computers-user), and no token
     ask: ['!before-0.3']
-  - id: backups-databases
-    if: backups of databases
-    do: 'after the upgrade, run `kybern config set volume_backup_pause=auto`. First give pods that must never be paused,
-      such as members of a clustered database, the annotation `backup.kybern.io/pause: "false"`'
-    else: backups of busy volumes are [not consistent](../backup.md#back-up-a-database-consistency), and `kybern status` reports `BackupPauseOff`
-    check: [claims, backups, '!backup-pause']
-  - id: tenants-nodes-tainted-others
-    if: tenants, and nodes that are tainted for others
-    do: after the upgrade, run `kybern config set tenant_placement=strict`
-    else: a tenant's restore or import [can use a tainted node](../backup.md#requests-of-tenants)
-    check: [editors, tainted-nodes, '!strict-placement']
   - id: published-ports-nodes-private
     if: published ports on nodes with a private and a public address
-    do: to [open them to the internet](../networking.md#public-addresses) after the upgrade, run `kybern config set public_addresses=auto`;
-      `never` keeps them closed
-    else: they answer only at the private addresses, and `kybern status` reports `PublicPortsClosed`
+    do: to [open them to the internet](../networking.md#public-addresses) after the upgrade, run `kybern config set public_addresses=auto`
+    else: they answer only at the private addresses
     check: [private-ports, '!public-addresses']
   - id: tenant-script-imports-files
     if: a tenant's script that imports files under a storage quota

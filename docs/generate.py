@@ -32,8 +32,7 @@ from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.cli.help import pages as help_pages
 from kybern.cli.help import rendering
 from kybern.cli.main import application
-from kybern.config.models import Cluster, MasterConfig, NodeConfig, StoreConfig
-from kybern.config.new_cluster import NEW_SETTINGS
+from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 from lab.main import app as lab_application
 
 REFERENCE = Path(__file__).parent / "reference"
@@ -172,7 +171,7 @@ def _settings(heading: str, struct: types.StructType, prefix: str, nested: list[
         (
             f"`{field.encode_name}`",
             _type_name(field.type, prefix + field.encode_name, nested),
-            _default(struct.cls, field),
+            _default(field),
             comments[field.name],
         )
         for field in struct.fields
@@ -214,14 +213,11 @@ def _number(info: types.IntType | types.FloatType) -> str:
     return f"{'integer' if isinstance(info, types.IntType) else 'number'} {', '.join(bounds)}".strip()
 
 
-def _default(model: type, field: types.Field) -> str:
+def _default(field: types.Field) -> str:
     if field.required:
         return "required"
     value = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
-    text = f"`{json.dumps(_plain(value))}`"
-    if model is Cluster and field.name in NEW_SETTINGS:
-        return f"`{json.dumps(_plain(NEW_SETTINGS[field.name]))}`; if the file lacks it, {text}"
-    return text
+    return f"`{json.dumps(_plain(value))}`"
 
 
 def _plain(value: object) -> object:

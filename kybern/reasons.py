@@ -122,12 +122,6 @@ VERSION_SKEW = _reason("VersionSkew")
 SETTINGS_DIFFER = _reason("SettingsDiffer")
 # A machine of the cluster from which this one was restored is turned away.
 ORIGINAL_MACHINE = _reason("OriginalMachine")
-# `trusted_networks` includes every address.
-OPEN_NETWORK = _reason("OpenNetwork")
-# `max_token_ttl` sets no maximum, so whoever may request a token can have it last for a century.
-TOKENS_UNLIMITED = _reason("TokensUnlimited", NEVER_ALERTS)
-# Pods on containerd or CRI-O get no seccomp filter unless they name one, because `pod_confinement` is not set.
-PODS_UNCONFINED = _reason("PodsUnconfined", NEVER_ALERTS)
 # A controller keeps failing on some objects.
 RECONCILE_FAILS = _reason("ReconcileFails")
 # A controller or the scheduler keeps crashing.
@@ -140,7 +134,7 @@ CHANGE_MISSED = _reason("ChangeMissed")
 OBJECTS_UNREADABLE = _reason("ObjectsUnreadable", BLOCKS_UPGRADE)
 # A CustomResourceDefinition is stored but not served.
 DEFINITION_NOT_SERVED = _reason("DefinitionNotServed")
-# The cluster's own roles, Services or API endpoints cannot be written.
+# The cluster's own roles, Services or API endpoints cannot be written, or a migration of stored objects fails.
 BOOTSTRAP_FAILS = _reason("BootstrapFails")
 # A webhook or policy with failurePolicy Ignore fails, or the webhook's Service leads nowhere.
 ADMISSION_SKIPPED = _reason("AdmissionSkipped", EXCUSED_BY_MAINTENANCE, ABOUT_WEBHOOK)
@@ -269,8 +263,6 @@ PERIMETER_RULES_STALE = _reason("PerimeterRulesStale")
 ROUTES_STALE = _reason("RoutesStale")
 # Pods can forge their source address.
 SOURCES_UNCHECKED = _reason("SourcesUnchecked")
-# Load balancers do not answer at the nodes' public addresses, because `public_addresses` is not set.
-PUBLIC_PORTS_CLOSED = _reason("PublicPortsClosed")
 # An entry of `public_address_of` names no node, or another machine's address.
 PUBLIC_ADDRESS_IGNORED = _reason("PublicAddressIgnored")
 # No route leads to another node's pods.
@@ -630,10 +622,6 @@ BACKUP_OVERDUE = _reason("BackupOverdue")
 # Files changed while a claim's last backup read them, so it is [not
 # consistent](../backup.md#back-up-a-database-consistency).
 BACKUP_NOT_CONSISTENT = _reason("BackupNotConsistent")
-# The cluster makes backups, but `volume_backup_pause` keeps it from pausing the pods that write meanwhile.
-BACKUP_PAUSE_OFF = _reason("BackupPauseOff")
-# In the last day, only `tenant_placement=lenient` has let a tenant's restore or import choose among some nodes.
-TENANT_PLACEMENT_LENIENT = _reason("TenantPlacementLenient")
 # A backup's post-hook has failed, so the database may still be locked.
 POST_HOOK_FAILED = _reason("PostHookFailed")
 # An annotation that asks for a backup or a restore is invalid.

@@ -109,12 +109,12 @@ class Api:
         )  # fmt: skip
         server.webhooks.post = self.rest.webhooks.post
 
-    def parts(self) -> list[Part]:
-        """What must run for it to answer."""
+    def parts(self, may_follow: Callable[[], Awaitable[object]] | None = None) -> list[Part]:
+        """What must run for it to answer. The stored settings are followed once `may_follow` has returned."""
         parts = [
             self.server.run(),
             after(self.server.synced, self._revocations.run()),
-            after(self.server.synced, self.follower.run()),
+            after(may_follow or self.server.synced, self.follower.run()),
         ]
         return [*parts, self.rest.extensions.run()] if self.rest.extensions is not None else parts
 

@@ -20,12 +20,13 @@ from kybern.client.interface import Client
 from kybern.client.settings import SettingsFollower, restart_on_change
 from kybern.client.store import StoreClient
 from kybern.clock import SystemClock
-from kybern.config import authentication, encryption
+from kybern.config import authentication, encryption, legacy_defaults
 from kybern.config.addresses import split
 from kybern.config.live import LiveSettings
 from kybern.config.loading import load
 from kybern.config.models import Cluster, MasterConfig
 from kybern.daemon import StartupError
+from kybern.document import Document
 from kybern.errors import UserError
 from kybern.pki import KeyPair
 from kybern.rpc.agents import AgentDialer
@@ -56,6 +57,7 @@ from master.heartbeats import Heartbeats
 from master.images.service import SERVICE_NAME as IMAGES_SERVICE
 from master.joining.server import JoinServer
 from master.leader_election import CONTROLLERS, READ_AT_START, SCHEDULER, LeaderElectedComponents
+from master.migrations.runner import Migrations
 from master.original_machines import guard_for
 from master.rest.aggregation.availability import AvailabilityController
 from master.rest.aggregation.namespace_cleanup import sweep
@@ -82,11 +84,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         config = load(options.config, MasterConfig)
         check(config)
+        written = legacy_defaults.file_settings(options.config.read_bytes())
     except StartupError as error:
         return daemon.fail(NAME, error)
 
     async def run(process: daemon.Daemon) -> None:
-        await serve(config, process)
+        await serve(config, written, process)
 
     daemon.tune_gc()
     return daemon.run(NAME, run, log_level=config.log.level, log_format=config.log.format)
@@ -119,11 +122,11 @@ def check(config: MasterConfig) -> None:
         pki.check_files(config.client_tls.cert, config.client_tls.key, config.client_tls.ca, now)
 
 
-async def serve(config: MasterConfig, process: daemon.Daemon) -> None:
-    """Run the components until the process is asked to stop."""
+async def serve(config: MasterConfig, written: Document, process: daemon.Daemon) -> None:
+    """Run the components until the process is asked to stop. `written` has the settings that the file names."""
     async with AsyncExitStack() as stack:
         if APISERVER in config.components:
-            await _with_api_server(config, process, stack)
+            await _with_api_server(config, written, process, stack)
         else:
             client = GrpcClient(config.api_servers, config.client_tls)
             stack.push_async_callback(client.close)
@@ -137,11 +140,14 @@ async def serve(config: MasterConfig, process: daemon.Daemon) -> None:
             await until_stopped(process, [follower.run(), elected])
 
 
-async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: AsyncExitStack) -> None:
+async def _with_api_server(
+    config: MasterConfig, written: Document, process: daemon.Daemon, stack: AsyncExitStack
+) -> None:
     pool = stack.enter_context(worker_pool(config)) if config.api_workers else None
     api = Api(config, stack, pool.processes if pool is not None else None)
     store, server, own, follower, rest, images = api.store, api.server, api.client, api.follower, api.rest, api.images
     bootstrap = BootstrapController(own, store, config.cluster, store.learn_members)
+    migrations = Migrations(store, own, follower, written)
     joining = JoinServer(config, own, SystemClock(), server.settings, server.standing, server.ledgers)
     further = [*joining.services, IMAGES_SERVICE, TUNNELS_SERVICE, ALERTS_SERVICE, HEALTH_SERVICE, MACHINE_SERVICE]
     guard = all_of(guard_for(config.client_tls), api.guard.admit_call)
@@ -178,16 +184,17 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
     replace_admin = partial(replace_revoked_admin, api.revoked, joining.issue_admin, SystemClock())
     keep_backups = partial(_keep_backups, config, api)
     parts: list[Coroutine[Any, Any, None]] = [
-        *api.parts(),
+        *api.parts(may_follow=migrations.checked.wait),
+        after(server.synced, server.cacher.restart_on_new_epoch(migrations.run)),
         announce(),
         MasterLease(store, config.name, config.rest_address).run(),
         follow_members(store, joining.acquaint),
-        after(server.synced, bootstrap.run()),
+        after(migrations.checked.wait, bootstrap.run()),
         ClusterAuthenticationTrustController(own, config.client_tls, server.lookup).run(),
         joining.run(),
         supervise("replacing the revoked admin.kubeconfig", replace_admin),
         api.alerts.run(follower.synced.wait),
-        after(server.synced, supervise("pushed images", images.run)),
+        after(follower.synced.wait, supervise("pushed images", images.run)),
         after(server.synced, supervise("the store's growth", GrowthCheck(server, store, api.health.plane).run)),
         after(follower.synced.wait, restart_on_change(server.settings, ["virtual_address"], keep_address)),
         after(follower.synced.wait, restart_on_change(server.settings, ["volume_backup", "drill"], keep_backups)),

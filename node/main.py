@@ -29,7 +29,7 @@ from kybern.config.models import CriRuntime as CriConfig
 from kybern.config.models import DockerRuntime as DockerConfig
 from kybern.config.models import NodeConfig
 from kybern.config.rules import thresholds
-from kybern.config.settings import KEY, MASTERS_ONLY, NODE_RESTART, configz, with_cluster_file
+from kybern.config.settings import KEY, NODE_RESTART, configz
 from kybern.daemon import StartupError
 from kybern.key import Key
 from kybern.rpc.agents import AgentDialer
@@ -86,7 +86,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.command:
             daemon.require_root("removing containers")
             return asyncio.run(clear_host(config))
-        config = replace(config, cluster=with_cluster_file(config.cluster, options.config.with_name("cluster.yaml")))
         check(config)
     except StartupError as error:
         return daemon.fail(NAME, error)
@@ -167,7 +166,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
         config = replace(config, cluster=settings.current)
 
         async def settings_page() -> Page:
-            return Page("application/json", configz(base, settings.current, without=MASTERS_ONLY))
+            return Page("application/json", configz(base, settings.current))
 
         revoked = RevokedCertificates()
         revocations = RevocationFollower(client, revoked, config.data_dir / REVOCATIONS_FILE)

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from kybern.api.syntax import ip
-from kybern.config import changes, paths, settings, validation, yaml_file
+from kybern.config import changes, paths, validation, yaml_file
 from kybern.config.loading import to_builtins
 from kybern.config.models import (
     OMIT_DEFAULT,
@@ -30,7 +30,6 @@ from kybern.config.models import (
     StoreConfig,
     Tls,
 )
-from kybern.config.new_cluster import NEW_SETTINGS
 from kybern.config.validation import MAX_MASTER_NAME_LENGTH
 from kybern.errors import UserError
 from kybern.formats import manifest_yaml
@@ -162,7 +161,7 @@ def node_config(file: ClusterFile, name: str, address: str, layout: Layout, opti
         masters=[f"{a}:{file.ports.grpc}" for a in file.members.values()],
         tls=layout.tls("node", "ca"),
         data_dir=layout.data / "node",
-        cluster=settings.for_nodes(file.cluster),
+        cluster=file.cluster,
     )
     return with_options(config, options)
 
@@ -279,7 +278,7 @@ def parse_settings(pairs: Sequence[str], base: Cluster | None = None, **override
     Raises:
         UserError: for an unknown field or a value that breaks its rule.
     """
-    values: dict[str, Any] = dict(NEW_SETTINGS) if base is None else to_builtins(base)
+    values: dict[str, Any] = {} if base is None else to_builtins(base)
     values |= {k: v for k, v in overrides.items() if v is not None}
     for pair in pairs:
         field, sign, value = pair.partition("=")

@@ -22,6 +22,7 @@ from kybern.config import retention, settings
 from kybern.config.agent_files import RETENTION_FILE
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
+from kybern.document import Document
 from kybern.findings import Finding, Next, Severity
 from kybern.key import Key
 from kybern.problems import problems
@@ -52,6 +53,7 @@ class SettingsFollower:
         self._text: str | None = None
         self._pinned: Collection[str] = ()
         self._saved_decisions = ""
+        self._migrated: Callable[[Document], Document] | None = None
         live.retention.on_change = self._report_retention
 
     async def start(self, pinned: Collection[str]) -> None:
@@ -66,6 +68,14 @@ class SettingsFollower:
         if (stored := await self._read(_FIRST_READ_TIMEOUT if text is None else _REFRESH_TIMEOUT)) is not None:
             await self._follow(*stored)
         self._pinned = pinned
+
+    def anticipate(self, migrated: Callable[[Document], Document]) -> None:
+        """Use the stored settings as `migrated` changes them, until settings arrive that it leaves as they are."""
+        self._migrated = migrated
+        if self._text is not None:
+            self._apply(self._text, {name: one.stamp for name, one in self._live.retention.stored.items()})
+            # These settings may be from before a restore, so they do not show that the migration is done.
+            self._migrated = migrated
 
     async def run(self) -> None:
         """Follow the API until cancelled."""
@@ -116,7 +126,12 @@ class SettingsFollower:
 
     def _apply(self, text: str, stamps: Mapping[str, int]) -> bool:
         try:
-            cluster = settings.overlay(self._base, settings.known(settings.parse(text)))
+            stored = settings.parse(text)
+            if self._migrated is not None and (migrated := self._migrated(stored)) != stored:
+                stored = migrated
+            else:
+                self._migrated = None
+            cluster = settings.overlay(self._base, settings.known(stored))
         except ValueError as error:
             log.warning("the stored cluster settings cannot be used on this host: %s", error)
             cause = f"This host keeps its last good settings, because it cannot use the stored ones: {error}."

@@ -27,12 +27,12 @@ _Weight = Annotated[float, msgspec.Meta(ge=0, le=1e9)]
 NODES_OWN = "nodes"
 # In `public_address_of`.
 NO_ADDRESS = "none"
-# The most pushed images that a cluster holds, and how many of each repository a new cluster keeps.
+# The most pushed images that a cluster holds.
 MAX_IMAGES = 5000
-NEW_IMAGE_KEEP_LAST = 10
-# The value of `leftover_days` with which nothing goes, and that of a new cluster.
+# The value of `leftover_days` with which nothing goes.
 KEEP_LEFTOVERS = 36_500
-NEW_LEFTOVER_DAYS = 90
+# The default of `shutdown_grace_seconds`.
+SHUTDOWN_GRACE = 180.0
 NodePortNumber = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 
@@ -232,13 +232,13 @@ class Cluster(_Config):
     # addresses. Empty: another program assigns them.
     load_balancer_addresses: list[str] = msgspec.field(default_factory=lambda: [NODES_OWN])
     # With `auto`, a public IPv4 address on a node's interface is its ExternalIP, and load balancers answer there. With
-    # `never` they do not. `undecided` is `never` with a warning.
-    public_addresses: Annotated[Literal["auto", "never", "undecided"], OMIT_DEFAULT] = "undecided"
+    # `never` they do not.
+    public_addresses: Annotated[Literal["auto", "never"], OMIT_DEFAULT] = "auto"
     # Public IPv4 addresses by node, instead of those on its interfaces: `{n1: 203.0.113.7}`. `none` gives a node none.
     # They apply whatever `public_addresses` says. An empty value withdraws an entry of the masters' files.
     public_address_of: Annotated[dict[str, str], OMIT_DEFAULT] = msgspec.field(default_factory=dict)
     # Whether the Ingress proxy also listens on the nodes' IPv6 addresses. With `pod_cidr_v6` it always does.
-    ingress_ipv6: Annotated[bool, OMIT_DEFAULT] = False
+    ingress_ipv6: Annotated[bool, OMIT_DEFAULT] = True
     # `external`: a cloud's own cloud-controller-manager initializes nodes and makes load balancers. Or the socket of a
     # provider (kybern.v1.CloudProvider) on every master: `unix:///run/cloud.sock`. Empty for bare machines.
     cloud_provider: str = ""
@@ -282,24 +282,24 @@ class Cluster(_Config):
     # Where and when volumes are backed up.
     volume_backup: Annotated[VolumeBackup, OMIT_DEFAULT] = msgspec.field(default_factory=VolumeBackup)
     # With `auto`, a pod that writes during a backup is paused for at most 4 s at a time, to make it consistent.
-    volume_backup_pause: Annotated[Literal["auto", "never"], OMIT_DEFAULT] = "never"
+    volume_backup_pause: Annotated[Literal["auto", "never"], OMIT_DEFAULT] = "auto"
     # With `strict`, a tenant's restore or import uses only nodes that are known to be open to the namespace's pods.
     # With `lenient`, it uses all that are not known to be closed.
-    tenant_placement: Annotated[Literal["strict", "lenient"], OMIT_DEFAULT] = "lenient"
+    tenant_placement: Annotated[Literal["strict", "lenient"], OMIT_DEFAULT] = "strict"
     # With `docker`, a pod that names no seccomp profile gets the runtime's default one, as with the kubelet's
     # `seccompDefault`, and on containerd needs no root for ports below 1024. Its limit on open files is at most
-    # 1,048,576. With `runtime`, each runtime decides. `undecided` is `runtime` with a warning.
-    pod_confinement: Annotated[Literal["docker", "runtime", "undecided"], OMIT_DEFAULT] = "undecided"
+    # 1,048,576. With `runtime`, each runtime decides.
+    pod_confinement: Annotated[Literal["docker", "runtime"], OMIT_DEFAULT] = "docker"
     # The longest life of a requested token, at least an hour; longer requests are shortened. 0 sets no maximum.
     # Token Secrets and a pod's default token last as long as their object.
-    max_token_ttl: Annotated[float, msgspec.Meta(ge=0, le=1 << 32), OMIT_DEFAULT] = 0.0
+    max_token_ttl: Annotated[float, msgspec.Meta(ge=0, le=1 << 32), OMIT_DEFAULT] = 365 * 86_400.0
     # How many of each repository's newest pushed images stay although nothing names them. 5000 keeps all.
-    image_keep_last: Annotated[int, msgspec.Meta(ge=1, le=MAX_IMAGES), OMIT_DEFAULT] = MAX_IMAGES
+    image_keep_last: Annotated[int, msgspec.Meta(ge=1, le=MAX_IMAGES), OMIT_DEFAULT] = 10
     # How long an older pushed image stays after the last workload has stopped using it.
     image_ttl: Annotated[float, msgspec.Meta(ge=0, le=1e9), OMIT_DEFAULT] = 259_200.0
     # For how many days the backups of a deleted namespace or claim stay, and a user whose kubeconfig has expired.
     # 36500 keeps them.
-    leftover_days: Annotated[int, msgspec.Meta(ge=1, le=KEEP_LEFTOVERS), OMIT_DEFAULT] = KEEP_LEFTOVERS
+    leftover_days: Annotated[int, msgspec.Meta(ge=1, le=KEEP_LEFTOVERS), OMIT_DEFAULT] = 90
     # Who is told when something is wrong.
     alerts: Annotated[Alerts, OMIT_DEFAULT] = msgspec.field(default_factory=Alerts)
     # The time window for automatic reboots.
@@ -308,7 +308,7 @@ class Cluster(_Config):
     virtual_address: Annotated[str, OMIT_DEFAULT] = ""
     # The networks whose machines may reach pods and cluster IPs by routing to a node, and use a node as a router:
     # `[192.168.1.0/24]`.
-    trusted_networks: Annotated[list[str], OMIT_DEFAULT] = msgspec.field(default_factory=lambda: ["0.0.0.0/0", "::/0"])
+    trusted_networks: Annotated[list[str], OMIT_DEFAULT] = msgspec.field(default_factory=list)
     # Whether this cluster was restored from a backup and does not replace the original yet. `kybern backup restore`
     # sets it, and `kybern backup take-over` ends it.
     drill: Annotated[bool, OMIT_DEFAULT] = False
@@ -593,7 +593,7 @@ class NodeConfig(_Config):
     # Where storage drivers (CSI) look for a kubelet's folders; their manifests name it too.
     kubelet_dir: Path = Path("/var/lib/kubelet")
     # The most that pods get of their grace periods at host shutdown. Critical pods, if any, keep up to a third.
-    shutdown_grace_seconds: Seconds = 180.0
+    shutdown_grace_seconds: Seconds = SHUTDOWN_GRACE
     # Name servers that the cluster DNS forwards to; empty for those of the host's resolv.conf.
     upstream_dns: list[str] = msgspec.field(default_factory=list)
     # The Service routing backend. With many Services, `nftables` applies changes faster.

@@ -5,9 +5,7 @@ The ConfigMap holds only what was set. Each daemon lays it over the `cluster` se
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Collection, Mapping
-from pathlib import Path
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -17,9 +15,6 @@ from kybern.config.loading import to_builtins
 from kybern.config.models import Cluster
 from kybern.config.validation import check_cluster
 from kybern.document import Document
-from kybern.struct import replace
-
-log = logging.getLogger(__name__)
 
 NAMESPACE = "kube-system"
 NAME = "kybern-settings"
@@ -44,19 +39,6 @@ NODE_RESTART = (
     "node_port_first", "node_port_last", "pod_transport", "vxlan_port", "wireguard_port",
     "node_lease_interval", "node_grace_period", "reserved_ports",
 )  # fmt: skip
-# Settings that a new cluster has and only masters use. Nodes' files lack them, so released agents can read those files.
-MASTERS_ONLY = (
-    "volume_backup_pause",
-    "tenant_placement",
-    "max_token_ttl",
-    "image_keep_last",
-    "leftover_days",
-    "public_addresses",
-    "public_address_of",
-)
-# Settings that a new cluster has and nodes use. node.yaml lacks them too, and agents take them from cluster.yaml.
-# Each stands with its safe value.
-FROM_CLUSTER_FILE = {"pod_confinement": "docker", "ingress_ipv6": False}
 
 
 def parse(text: str) -> Document:
@@ -136,38 +118,6 @@ def differences(one: Mapping[str, Any], other: Mapping[str, Any]) -> list[str]:
     return [name for name, value in one.items() if name in other and other[name] != value]
 
 
-def for_nodes(cluster: Cluster) -> Cluster:
-    """The settings for a node's file."""
-    left_out = (*MASTERS_ONLY, *FROM_CLUSTER_FILE)
-    plain: Cluster = replace(cluster, **{name: getattr(Cluster(), name) for name in left_out})
-    return plain
-
-
-def with_cluster_file(own: Cluster, path: Path) -> Cluster:
-    """A node's settings, completed with those that only the host's cluster.yaml has. A host need not have that file.
-
-    Agents have always started with a damaged one. Each of those settings then has its safe value.
-    """
-    unset = [name for name in FROM_CLUSTER_FILE if getattr(own, name) == getattr(Cluster(), name)]
-    try:
-        common = msgspec.convert(yaml_file.parse(path.read_bytes()), _ClusterFile).cluster
-        return overlay(own, {name: common[name] for name in unset if name in common})
-    except FileNotFoundError:
-        return own
-    except (OSError, ValueError, msgspec.ValidationError) as error:
-        safe = {name: FROM_CLUSTER_FILE[name] for name in unset}
-        log.warning("cannot read the cluster's settings in %s, so %s is assumed: %s", path, safe, error)
-        return overlay(own, safe)
-
-
-class _ClusterFile(msgspec.Struct):
-    cluster: dict[str, Any] = {}
-
-
-def configz(base: Cluster, current: Cluster, *, without: Collection[str] = ()) -> bytes:
+def configz(base: Cluster, current: Cluster) -> bytes:
     """The page /configz of a daemon: the `cluster` section of its file, and the settings in force."""
-
-    def shown(cluster: Cluster) -> Document:
-        return {name: value for name, value in msgspec.to_builtins(cluster).items() if name not in without}
-
-    return msgspec.json.encode({"file": shown(base), "cluster": shown(current)})
+    return msgspec.json.encode({"file": base, "cluster": current})

@@ -29,7 +29,6 @@ from kybern.reasons import (
     NO_LEADER,
     NO_QUORUM,
     NO_SPARE_MASTER,
-    OPEN_NETWORK,
     SETTINGS_DIFFER,
     STORE_ALARM,
     STORE_BACKUP_FAILING,
@@ -43,7 +42,6 @@ from kybern.reasons import (
     STORE_LEARNER,
     STORE_MEMBER_CUT_OFF,
     STORE_MEMBER_DOWN,
-    TOKENS_UNLIMITED,
     VERSION_SKEW,
 )
 from kybern.struct import replace
@@ -137,7 +135,7 @@ def findings(plane: ControlPlane, now: datetime) -> list[Finding]:
             found.append(replace(own, object=own.object or about, next=own.next.on(own.next.machine or report.name)))
         if report.ready:
             found += settings_differ(about, settings.differences(plane.settings, report.settings or {}))
-    return merged([*found, *_space(plane.answering), *_certificates(plane, now), *_clocks(plane), *_open(plane)])
+    return merged([*found, *_space(plane.answering), *_certificates(plane, now), *_clocks(plane)])
 
 
 def no_quorum(members: Mapping[str, StoreStatus | None]) -> Finding:
@@ -347,20 +345,6 @@ def _clocks(plane: ControlPlane) -> Iterator[Finding]:
             step = Next(f"On {name}, let the clock follow a time server", "sudo timedatectl set-ntp true", name)
             severity = Severity.CRITICAL if skew > _SKEW_CRITICAL else _WARNING
             yield Finding(CLOCK_SKEW, cause, step, Ref(MASTER, name), severity=severity)
-
-
-def _open(plane: ControlPlane) -> Iterator[Finding]:
-    """Legacy (0.2.0): reports that a cluster that it created trusts every network."""
-    if any(network.endswith("/0") for network in plane.settings.get("trusted_networks", ())):
-        cause = "Any machine that can route to a node reaches pods and cluster IPs."
-        text = "Restrict this access. List the networks that need it after the equals sign"
-        step = Next(text, "kybern config set trusted_networks=")
-        yield Finding(OPEN_NETWORK, cause, step, CLUSTER, severity=_WARNING)
-    # Legacy (0.3.0): the clusters that it created have no maximum lifetime for tokens.
-    if plane.settings.get("max_token_ttl") == 0:
-        cause = "Anybody with the role edit can request a token that is valid for a century."
-        step = Next("Limit new tokens to a year", "kybern config set max_token_ttl=31536000")
-        yield Finding(TOKENS_UNLIMITED, cause, step, CLUSTER, severity=_WARNING)
 
 
 def settings_differ(about: Ref, names: Sequence[str]) -> list[Finding]:

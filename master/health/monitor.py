@@ -242,7 +242,7 @@ class HealthMonitor:
         now = self._clock.now()
         facts = await self._node_facts()
         of_volumes = volumes.findings(self._replicated.kept.values(), {node.name for node in facts if node.ready})
-        of_nodes = (*nodes.findings(facts, now), *nodes.unconfined(facts, self.settings))
+        of_nodes = list(nodes.findings(facts, now))
         entry = self._server.lookup.cached(resources.CONFIG_MAPS, MASTER_NODES.namespace, MASTER_NODES.name)
         master_nodes = decode(entry.raw, ConfigMap).data if entry is not None and self.settings.cloud_provider else {}
         of_plane = (

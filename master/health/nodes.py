@@ -10,10 +10,8 @@ from kybern import reasons
 from kybern.api.helpers.cloud import uninitialized_taint
 from kybern.api.types import Node
 from kybern.api.types.base import View, decode
-from kybern.config.models import Cluster
 from kybern.explain.kinds.nodes import is_lost, node_health, published
-from kybern.findings import CLUSTER, MASTER, Finding, Next, Ref, Severity, merged
-from kybern.formatting import several
+from kybern.findings import MASTER, Finding, Ref, Severity, merged
 from kybern.struct import replace
 from kybern.version import from_git_version
 
@@ -50,8 +48,6 @@ class NodeFacts:
     cordoned: bool
     revision: int
     troubled: Node | None
-    # The name of its container runtime.
-    runtime: str = ""
 
 
 def facts_of(raw: bytes, now: datetime) -> NodeFacts:
@@ -69,18 +65,7 @@ def facts_of(raw: bytes, now: datetime) -> NodeFacts:
         node.spec.unschedulable,
         node.revision,
         troubled,
-        info.container_runtime_version.partition(":")[0],
     )
-
-
-def unconfined(nodes: Sequence[NodeFacts], cluster: Cluster) -> Iterator[Finding]:
-    """Legacy (0.3.0): offers `pod_confinement` to a cluster that it created, if that changes anything there."""
-    names = sorted(node.name for node in nodes if node.version and node.runtime in ("containerd", "cri-o"))
-    if names and cluster.pod_confinement == "undecided":
-        cause = f"On {several(names)}, a pod that names no seccomp profile runs without a filter for system calls."
-        text = "Confine new containers as Docker does. To keep things as they are, give the value `runtime`"
-        step = Next(text, "kybern config set pod_confinement=docker")
-        yield Finding(reasons.PODS_UNCONFINED, cause, step, CLUSTER, severity=Severity.WARNING)
 
 
 def findings(nodes: Sequence[NodeFacts], now: datetime) -> Iterator[Finding]:

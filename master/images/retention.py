@@ -10,7 +10,7 @@ from itertools import islice
 from kybern import reasons
 from kybern.clock import Clock
 from kybern.config.live import LiveSettings
-from kybern.config.models import MAX_IMAGES, NEW_IMAGE_KEEP_LAST
+from kybern.config.models import MAX_IMAGES, Cluster
 from kybern.config.retention import IMAGE_KEEP_LAST, IMAGE_TTL
 from kybern.findings import Finding, Next, Severity
 from master.images import expiry
@@ -68,7 +68,7 @@ class ImageRetention:
 
     async def _expire(self, tags: Sequence[Tag], uses: Sequence[Use]) -> list[Finding]:
         if self._settings.current.image_keep_last == MAX_IMAGES:
-            count = len(expiry.unneeded(tags, uses, NEW_IMAGE_KEEP_LAST))
+            count = len(expiry.unneeded(tags, uses, Cluster().image_keep_last))
             return [_switched_off(count)] if count else []
         backups = await self._catalog.backups()
 
@@ -97,7 +97,7 @@ class ImageRetention:
 
 def _switched_off(count: int) -> Finding:
     cause = f"Pushed images stay for ever, although {count} of them are old builds that no workload names."
-    step = Next("Let old builds expire", f"kybern config set image_keep_last={NEW_IMAGE_KEEP_LAST}")
+    step = Next("Let old builds expire", f"kybern config set image_keep_last={Cluster().image_keep_last}")
     return Finding(reasons.IMAGE_RETENTION_OFF, cause, step, severity=Severity.WARNING)
 
 

@@ -124,9 +124,7 @@ async def compare_settings(folder: Path, status: ClusterStatus) -> ClusterStatus
         msgspec.structs.replace(row, differing_settings=tuple(settings.differences(common, its_settings or {})))
         for row, its_settings in rows
     ]
-    status = msgspec.structs.replace(
-        status, daemons=daemons, trusted_networks=tuple(common.get("trusted_networks", ()))
-    )
+    status = msgspec.structs.replace(status, daemons=daemons)
     address = common.get("virtual_address")
     return await _with_virtual_address(status, address, rest_port, tls) if address else status
 

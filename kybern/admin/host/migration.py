@@ -8,13 +8,14 @@ that a user has chosen are kept.
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 
 from kybern.bootstrap import bundles
 from kybern.bootstrap.bundles import CLUSTER_FILE, load_config
 from kybern.bootstrap.certificates import Files
-from kybern.config.models import Cluster, MasterConfig, NodeConfig
+from kybern.config.models import SHUTDOWN_GRACE, Cluster, MasterConfig, NodeConfig
 from kybern.struct import replace
 
 # Settings that belong together, with the values that version 0.1.0 gave them.
@@ -22,6 +23,8 @@ _OLD_DEFAULTS: tuple[dict[str, object], ...] = (
     {"node_lease_interval": 5.0, "node_grace_period": 20.0},
     {"default_toleration_seconds": 60},
 )
+# Legacy (0.4.0): the line that it and earlier releases wrote. A user who chooses that time writes `30`.
+_OLD_SHUTDOWN_GRACE = re.compile(rb"^shutdown_grace_seconds: 30\.0\r?$", re.MULTILINE)
 
 
 def with_current_defaults(cluster: Cluster) -> Cluster:
@@ -53,8 +56,13 @@ def migrate_defaults(folder: Path) -> list[str]:
     }
     files: Files = {}
     for name, config in configs.items():
-        if config is not None and (cluster := with_current_defaults(config.cluster)) != config.cluster:
-            files[name] = bundles.edit_config(folder / name, replace(config, cluster=cluster))
+        if config is None:
+            continue
+        updated = replace(config, cluster=with_current_defaults(config.cluster))
+        if isinstance(config, NodeConfig) and _OLD_SHUTDOWN_GRACE.search((folder / name).read_bytes()):
+            updated = replace(updated, shutdown_grace_seconds=SHUTDOWN_GRACE)
+        if updated != config:
+            files[name] = bundles.edit_config(folder / name, updated)
     if files:
         bundles.write(folder, files, force=True)
     return list(files)

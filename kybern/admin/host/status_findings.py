@@ -76,9 +76,8 @@ def _without_report(code: int | None) -> Finding:
 
 
 def _masters(status: ClusterStatus) -> dict[str, MasterReport | None]:
-    settings = {"trusted_networks": status.trusted_networks}
     return {
-        row.name: None if row.state == "Down" else MasterReport(row.name, row.state == "Serving", settings=settings)
+        row.name: None if row.state == "Down" else MasterReport(row.name, row.state == "Serving")
         for row in status.daemons
         if row.kind == "master"
     }

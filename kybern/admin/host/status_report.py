@@ -50,8 +50,6 @@ class ClusterStatus(msgspec.Struct, frozen=True):
 
     cluster: str
     daemons: list[DaemonRow]
-    # The setting of this name, as most masters have it. It is empty if they do not report their settings.
-    trusted_networks: tuple[str, ...] = ()
     findings: list[Finding] = []
     # Whether `findings` is complete, which needs a full report from a master.
     complete: bool = False

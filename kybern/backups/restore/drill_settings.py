@@ -59,7 +59,7 @@ def for_drill(base: Cluster, stored: Document, destination: str, networks: Seque
         base, stored = replace(base, public_address_of={}), paths.without(stored, ["public_address_of"])
         notes.append("the setting public_address_of is left out, because it is about the original's machines")
     if original.public_addresses == "auto" and not all(map(is_public, original.stated_addresses.values())):
-        stored = paths.with_value(stored, ["public_addresses"], "undecided")
+        stored = paths.with_value(stored, ["public_addresses"], "never")
         notes.append(
             "published ports stay closed at public addresses, as on some of those machines; "
             "`kybern config set public_addresses=auto` opens them"

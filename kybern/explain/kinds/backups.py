@@ -18,7 +18,7 @@ from kybern.api.types import ConfigMap, Node, Object, Pod
 from kybern.backups import consistency, coverage, schedule
 from kybern.backups.leftover_ages import Leftover, leftovers_in
 from kybern.clock import is_from_the_future
-from kybern.config.models import KEEP_LEFTOVERS, NEW_LEFTOVER_DAYS, VolumeBackup
+from kybern.config.models import KEEP_LEFTOVERS, Cluster, VolumeBackup
 from kybern.config.rules.volume_backup import NEVER
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import surviving_files
@@ -241,7 +241,6 @@ def findings(
     here = {name: record for name, record in sorted(tended.items()) if record.destination == settings.destination}
     is_on = pause == "auto"
     return [
-        *([_pause_off()] if with_data and pause == "never" else ()),
         *filter(
             None, (_inconsistent(c, now, is_on=is_on) for c in claims if not volume_backups.is_deleted_and_unused(c))
         ),
@@ -252,13 +251,6 @@ def findings(
         *_of_orphans(here, claims, now),
         *_of_expiry(leftovers_in(state, settings.destination), leftover_days),
     ]
-
-
-def _pause_off() -> Finding:
-    """That the cluster's setting keeps backups from pausing pods."""
-    cause = "Backups do not pause the pods that write, so the backup of a busy database may be damaged."
-    step = Next("Let backups pause such pods, for at most 4 s", consistency.SWITCH_ON)
-    return Finding(reasons.BACKUP_PAUSE_OFF, cause, step, CLUSTER, severity=Severity.WARNING)
 
 
 def _inconsistent(claim: AnyObject, now: datetime, *, is_on: bool = False) -> Finding | None:
@@ -415,7 +407,7 @@ def _of_orphans(
             f"which stay until they are removed: {several(names)}."
         )
         text = f"Remove them with `kybern backup remove --all -n {argument(names[0])}`, or let them expire"
-        step = Next(text, f"kybern config set leftover_days={NEW_LEFTOVER_DAYS}")
+        step = Next(text, f"kybern config set leftover_days={Cluster().leftover_days}")
         yield Finding(reasons.BACKUPS_ORPHANED, cause, step, CLUSTER, severity=Severity.WARNING)
 
 

@@ -17,27 +17,22 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.records.nodes import machines
 from kybern.api.records.nodes.node_network import MAX_ENDPOINTS, is_public, network_of
 from kybern.api.syntax import ip
-from kybern.api.types import EndpointSlice, Node, Service
+from kybern.api.types import EndpointSlice, Node
 from kybern.api.types.cluster import PUBLIC_ADDRESSES
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.config import changes
-from kybern.config.cloud import balances_on_nodes
 from kybern.config.models import NO_ADDRESS, Cluster
 from kybern.findings import CLUSTER, Finding, Next, Severity
-from kybern.formatting import command_line, several
+from kybern.formatting import command_line
 from kybern.key import Key
 from kybern.problems import FindingSet
-from kybern.struct import replace
-from master.controllers.cloud.bare_metal import is_ours
 
 Granted = Mapping[str, Sequence[str]]
 
 _ALL = Key("", "nodes")
 _OF_API = "public-addresses-api"
-_BALANCED = "public-addresses-balanced"
 _EXTERNAL = "ExternalIP"
-_MAX_NAMED_PORTS = 30
 # Seconds for which a node that is named in the settings may take to join.
 _JOINING = 600.0
 
@@ -91,30 +86,6 @@ def _rank(node: Node, address: str, *, is_stated: bool) -> tuple[bool, bool, boo
     return not (holds and node.ready), not is_stated, not node.ready, created.timestamp() if created else 0.0
 
 
-def closed_ports(nodes: Collection[Node], services: Collection[Service], possible: Granted) -> dict[str, set[str]]:
-    """The ports of load balancers that would answer at further addresses if nodes had `possible`, with these. Pure."""
-    further = {n.internal_ip: set(possible.get(n.name, ())) - {n.internal_ip, *n.public_ips} for n in nodes}
-    closed: dict[str, set[str]] = {}
-    for service in sorted(services, key=lambda service: service.key) if any(further.values()) else ():
-        for entry in service.status.load_balancer.ingress:
-            if addresses := further.get(entry.ip, set()) - set(service.spec.external_ips):
-                for port in filter(entry.serves, service.spec.ports):
-                    closed.setdefault(f"{port.port}/{port.protocol} of {service.key}", set()).update(addresses)
-    return closed
-
-
-def _offer(closed: Mapping[str, set[str]]) -> Finding:
-    ports = list(closed)[:_MAX_NAMED_PORTS]
-    more = f" and {len(closed) - len(ports)} more" if len(closed) > len(ports) else ""
-    addresses = several(sorted({address for each in closed.values() for address in each}))
-    cause = f"These published ports do not answer at the nodes' public addresses ({addresses}): {', '.join(ports)}"
-    step = Next(
-        "Open them to the internet, whatever ufw says; the value `never` keeps them closed and ends this warning",
-        "kybern config set public_addresses=auto",
-    )
-    return Finding(reasons.PUBLIC_PORTS_CLOSED, f"{cause}{more}.", step, CLUSTER, severity=Severity.WARNING)
-
-
 def _ignored(stated: Mapping[str, str], nodes: Collection[str], granted: Granted) -> Iterator[Finding]:
     """One finding about the first entry of `public_address_of` that has no effect."""
     for name, text in sorted(stated.items()):
@@ -159,30 +130,14 @@ class PublicAddressController(Controller):
         self._nodes = self.watch(kinds.NODES, lambda _: [_ALL], facts=_facts, delay=0.5)
         self._slices = self.watch(kinds.ENDPOINT_SLICES, lambda s: [_ALL] if _is_of_api(s) else [])
         self._slices.index(_OF_API, lambda s: [""] if _is_of_api(s) else [])
-        self._services = self.watch(
-            kinds.SERVICES, lambda s: [_ALL] if self._is_undecided() and is_ours(s) else [], delay=2.0
-        )
-        self._services.index(_BALANCED, lambda s: [""] if is_ours(s) else [])
-        self._offers = FindingSet()
         self._mistakes = FindingSet(after=_JOINING)
 
-    def _is_undecided(self) -> bool:
-        cluster = self.context.settings.current
-        return cluster.public_addresses == "undecided" and balances_on_nodes(cluster)
-
     async def reconcile(self, key: Key) -> float | None:
-        """Write the addresses that have changed, and report what the settings keep closed."""
+        """Write the addresses that have changed, and report the stated ones that have no effect."""
         cluster, nodes = self.context.settings.current, list(self._nodes.all())
         masters = machines.master_addresses(self._slices.indexed(_OF_API, ""))
         granted = await self.decide(key, len(nodes), lambda: grant(nodes, masters, cluster))
         self._mistakes.replace(_ignored(cluster.stated_addresses, {node.name for node in nodes}, granted))
-        closed: Mapping[str, set[str]] = {}
-        if self._is_undecided() and (services := list(self._services.indexed(_BALANCED, ""))):
-            opened = replace(cluster, public_addresses="auto")
-            closed = await self.decide(
-                key, len(nodes), lambda: closed_ports(nodes, services, grant(nodes, masters, opened))
-            )
-        self._offers.replace([_offer(closed)] if closed else [])
         failure = None
         for node in nodes:
             try:

@@ -10,7 +10,7 @@ from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BIN
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Compare, Put, Target
 from kybern.clock import LoopClock
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
@@ -49,9 +49,7 @@ async def _defaults() -> list[Put]:
     if not _stored_defaults:
         store = MemoryStore()
         # No test has this seed, so none makes the same UIDs again.
-        async with ApiServer(
-            store, cluster=new_cluster(), clock=_StoppedClock(), rng=Random("default roles")
-        ) as server:
+        async with ApiServer(store, cluster=Cluster(), clock=_StoppedClock(), rng=Random("default roles")) as server:
             await _make(server)
         prefixes = tuple(map(resource_prefix, _COPIED))
         stored = (await store.range(b"", b"\0")).items

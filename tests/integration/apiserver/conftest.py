@@ -11,7 +11,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from kybern.client.memory_store import MemoryStore
 from kybern.config.models import Cluster
-from kybern.config.new_cluster import new_cluster
 from master.apiserver.server import ApiServer
 from tests.integration.apiserver.api import Api
 
@@ -29,7 +28,7 @@ async def store() -> AsyncIterator[MemoryStore]:
 @asynccontextmanager
 async def api_server(store: MemoryStore, *, cluster: Cluster | None = None, seed: int = 1) -> AsyncIterator[Api]:
     """An API server on a store."""
-    async with ApiServer(store, cluster=cluster or new_cluster(), signing_key=KEY, rng=Random(seed)) as server:
+    async with ApiServer(store, cluster=cluster or Cluster(), signing_key=KEY, rng=Random(seed)) as server:
         yield Api(server)
 
 

@@ -12,12 +12,12 @@ from kybern.api.errors import StatusError
 from kybern.client.interface import PatchType
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import prefix_end
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from tests.integration.apiserver.api import Api, node, service
 from tests.integration.apiserver.conftest import api_server
 
 # Six addresses and four node ports, so that everything collides.
-TIGHT = new_cluster(service_cidr="10.96.0.0/29", node_port_first=30000, node_port_last=30003, pod_cidr="10.244.0.0/22")
+TIGHT = Cluster(service_cidr="10.96.0.0/29", node_port_first=30000, node_port_last=30003, pod_cidr="10.244.0.0/22")
 
 
 async def claims(api: Api) -> dict[str, str]:

@@ -15,7 +15,7 @@ from kybern.bootstrap import health_checks
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Put
 from kybern.config.addresses import split
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.explain import control_plane
 from kybern.findings import Finding, Next, Ref
 from kybern.pb.v1 import health_pb2, health_pb2_grpc
@@ -39,8 +39,8 @@ async def test_a_master_learns_the_problems_and_the_clock_of_another(tmp_path: P
     own.report(Finding(FindingReason("Odd"), "It is odd.", Next("Look")))
     rpc = RpcServer(config.grpc_address, config.tls, [])
     async with (
-        ApiServer(store, cluster=new_cluster()) as first,
-        ApiServer(store, cluster=new_cluster(), clock=LaterClock(minutes=3)) as second,
+        ApiServer(store, cluster=Cluster()) as first,
+        ApiServer(store, cluster=Cluster(), clock=LaterClock(minutes=3)) as second,
     ):
         token = PROBLEMS.set(own)
         Peers(replace(config, name="m2"), store, second, RevokedCertificates()).serve(rpc)
@@ -70,7 +70,7 @@ async def test_a_master_whose_certificate_has_expired_is_told_from_one_that_is_d
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(old.cert, old.key)
     context.set_alpn_protocols(["h2"])
-    async with ApiServer(store, cluster=new_cluster()) as server:
+    async with ApiServer(store, cluster=Cluster()) as server:
 
         async def about_m2() -> list[str]:
             found = control_plane.findings(

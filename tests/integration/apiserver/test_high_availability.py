@@ -14,7 +14,7 @@ from kybern.client.interface import Fence
 from kybern.client.leader import LeaderElector, Leadership
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import SystemClock
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.key import Key
 from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.bootstrap.master_leases import MasterLease
@@ -128,7 +128,7 @@ async def test_an_elected_leader_writes_with_its_fence_and_its_predecessor_canno
 async def test_three_masters_bootstrap_concurrently(store: MemoryStore) -> None:
     async with AsyncExitStack() as stack:
         apis = [await stack.enter_async_context(api_server(store, seed=n)) for n in range(3)]
-        cluster = new_cluster()
+        cluster = Cluster()
         bootstraps = [BootstrapController(LocalClient(a.handlers, users.APISERVER), store, cluster) for a in apis]
         registrations = [MasterLease(store, f"m{n}", f"192.0.2.{n + 1}:6443") for n in range(3)]
         tasks = [asyncio.create_task(r.run()) for r in registrations]

@@ -22,7 +22,7 @@ from kybern.api.resources import CONFIG_MAPS, NAMESPACES, NODES, PODS, SECRETS, 
 from kybern.bootstrap import tokens
 from kybern.client.store import Put, StoreFullError
 from kybern.clock import rfc3339
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.rpc import open_calls
 from kybern.rpc.revocations import RevokedCertificates
 from kybern.struct import replace
@@ -83,7 +83,7 @@ async def team(store, monkeypatch):
     monkeypatch.setattr(open_calls, "GRACE_PERIOD", 0.01)
     monkeypatch.setattr(open_requests, "_OPEN_AFTER", 0.0)
     revoked = RevokedCertificates()
-    server = ApiServer(store, cluster=new_cluster(), revocations=lambda: revoked.current)
+    server = ApiServer(store, cluster=Cluster(), revocations=lambda: revoked.current)
     team = Team(server, revoked)
     async with server, asyncio.TaskGroup() as tasks:
         ending = tasks.create_task(revoked.calls.run())

@@ -20,7 +20,7 @@ from kybern import pki
 from kybern.api.errors import StatusError
 from kybern.client.memory_store import MemoryStore
 from kybern.config.authentication import read
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.daemon import StartupError
 from kybern.problems import problems
 from master.apiserver.server import ApiServer
@@ -93,9 +93,7 @@ def configured(folder: Path, issuer: Issuer, **more: Any) -> Any:
 
 async def test_oidc_tokens_and_key_rotation(issuer: Issuer, tmp_path: Path) -> None:
     clock = SkippingClock()
-    async with ApiServer(
-        MemoryStore(), cluster=new_cluster(), issuers=configured(tmp_path, issuer), clock=clock
-    ) as server:
+    async with ApiServer(MemoryStore(), cluster=Cluster(), issuers=configured(tmp_path, issuer), clock=clock) as server:
 
         async def who(token: str) -> User | None:
             try:
@@ -142,7 +140,7 @@ async def test_claim_mappings_and_validation_rules(issuer: Issuer, tmp_path: Pat
     oidc_config = configured(
         tmp_path, issuer, claimMappings=mappings, claimValidationRules=rules, userValidationRules=users
     )
-    async with ApiServer(MemoryStore(), cluster=new_cluster(), issuers=oidc_config) as server:
+    async with ApiServer(MemoryStore(), cluster=Cluster(), issuers=oidc_config) as server:
         claims = {"name": "ann", "tenant": "t1", "roles": "a,b", "hd": "example.com", "iat": NOW}
         user = await server.authenticator.token(issuer.sign("one", **claims))
         groups = ("idp:a", "idp:b", "system:authenticated")
@@ -174,9 +172,7 @@ async def test_silent_issuer_holds_up_no_token_with_a_known_key(
     issuer: Issuer, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = SkippingClock()
-    async with ApiServer(
-        MemoryStore(), cluster=new_cluster(), issuers=configured(tmp_path, issuer), clock=clock
-    ) as server:
+    async with ApiServer(MemoryStore(), cluster=Cluster(), issuers=configured(tmp_path, issuer), clock=clock) as server:
         token = issuer.sign("one")
         await server.authenticator.token(token)
         issuer.answering.clear()
@@ -190,9 +186,7 @@ async def test_silent_issuer_holds_up_no_token_with_a_known_key(
 
 async def test_keys_that_cannot_be_fetched_are_a_finding_until_they_can(issuer: Issuer, tmp_path: Path) -> None:
     clock = SkippingClock()
-    async with ApiServer(
-        MemoryStore(), cluster=new_cluster(), issuers=configured(tmp_path, issuer), clock=clock
-    ) as server:
+    async with ApiServer(MemoryStore(), cluster=Cluster(), issuers=configured(tmp_path, issuer), clock=clock) as server:
         token, url = issuer.sign("one"), issuer.url
         # Its discovery document names another issuer.
         issuer.url = f"{url}/another"
@@ -206,7 +200,7 @@ async def test_keys_that_cannot_be_fetched_are_a_finding_until_they_can(issuer: 
 
 async def test_an_rsa_key_without_alg_fits_every_rsa_algorithm_and_no_other(issuer, tmp_path):
     issuer.keys["rsa"] = rsa.generate_private_key(65537, 2048)
-    async with ApiServer(MemoryStore(), cluster=new_cluster(), issuers=configured(tmp_path, issuer)) as server:
+    async with ApiServer(MemoryStore(), cluster=Cluster(), issuers=configured(tmp_path, issuer)) as server:
         for algorithm in ("RS256", "RS512", "PS256"):
             assert (await server.authenticator.token(issuer.sign("rsa", algorithm=algorithm))).name == "corp:7"
         for algorithm, key in (("ES256", issuer.keys["one"]), ("HS256", "k" * 32)):

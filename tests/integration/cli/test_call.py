@@ -22,7 +22,7 @@ from kybern.bootstrap import membership
 from kybern.bootstrap.cluster_file import ClusterFile, Layout
 from kybern.cli.main import run
 from kybern.client.memory_store import MemoryStore
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from master.apiserver.server import ApiServer
 from master.health.monitor import HealthMonitor
@@ -51,7 +51,7 @@ def embed_files(kubeconfig: Path) -> None:
 async def test_a_master_lists_objects_as_a_released_one_is_made_to(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(call_handler, "PAGE_SIZE", 1)
     async with (
-        ApiServer(MemoryStore(), cluster=new_cluster()) as server,
+        ApiServer(MemoryStore(), cluster=Cluster()) as server,
         serve(server.handlers, server.authenticator, tmp_path) as served,
         served.session() as admin,
     ):
@@ -85,6 +85,6 @@ async def test_a_master_shows_the_laptop_s_way_only_if_a_laptop_manages_it(tmp_p
     layout = Layout(tmp_path, tmp_path / "data")
     membership.init(ClusterFile("https://192.0.2.1:6443", {"m1": "192.0.2.1"}), "m1", layout, pki.utc_now())
     (tmp_path / "record.json").write_text(record.replace("OWN", min(pki.cluster_ids(layout.cert("ca").read_bytes()))))
-    async with ApiServer(MemoryStore(), cluster=new_cluster()) as server:
+    async with ApiServer(MemoryStore(), cluster=Cluster()) as server:
         findings = await HealthMonitor(server, not_ready, tmp_path).findings()
     assert [finding.next.command for finding in findings if finding.reason == reasons.MASTER_NOT_READY] == [command]

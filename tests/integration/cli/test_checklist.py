@@ -11,7 +11,7 @@ import pytest
 from kybern.api.records.routes.checklist import CHECKLIST_PATH
 from kybern.cli.main import run
 from kybern.client.memory_store import MemoryStore
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from master.apiserver.server import ApiServer
 from master.health.monitor import HealthMonitor
@@ -39,7 +39,7 @@ async def checklist(served: Served, *options: str) -> int:
 
 async def test_the_checklist_shows_what_the_viewer_may_read(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async with (
-        ApiServer(MemoryStore(), cluster=new_cluster()) as server,
+        ApiServer(MemoryStore(), cluster=Cluster()) as server,
         serve(server.handlers, server.authenticator, tmp_path, monitor=HealthMonitor(server, one_master)) as served,
         served.session() as admin,
         served.session(None) as anonymous,
@@ -64,7 +64,7 @@ async def test_the_checklist_shows_what_the_viewer_may_read(tmp_path: Path, caps
 
 async def test_a_master_without_the_checklist_is_too_old(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async with (
-        ApiServer(MemoryStore(), cluster=new_cluster()) as server,
+        ApiServer(MemoryStore(), cluster=Cluster()) as server,
         serve(server.handlers, server.authenticator, tmp_path) as served,
     ):
         assert await checklist(served) == 1

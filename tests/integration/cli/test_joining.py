@@ -22,8 +22,7 @@ from kybern.client.fake import FakeClient
 from kybern.clock import SystemClock
 from kybern.config.live import LiveSettings
 from kybern.config.loading import load
-from kybern.config.models import MasterConfig, NodeConfig
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, MasterConfig, NodeConfig
 from kybern.errors import UserError
 from kybern.pki import check_files, load_certificates, utc_now
 from kybern.rpc.server import RpcServer
@@ -128,7 +127,7 @@ async def test_a_bootstrap_token_grants_only_its_role(
 
 @pytest.mark.parametrize("kind", ["node", "master"])
 async def test_a_new_host_cannot_have_an_address_that_the_cluster_gives_out(first, tmp_path, capsys, kind):
-    async with letting_in(first, LiveSettings(new_cluster(load_balancer_addresses=["127.0.0.8/30"]))) as door:
+    async with letting_in(first, LiveSettings(Cluster(load_balancer_addresses=["127.0.0.8/30"]))) as door:
         assert await door.join(tmp_path / "n7", door.token(masters=True), kind, "--address", "127.0.0.9") == 1
     assert "127.0.0.9 is in the cluster's load_balancer_addresses" in capsys.readouterr().err
 

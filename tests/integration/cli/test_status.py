@@ -24,8 +24,7 @@ from kybern.cli.main import run
 from kybern.cli.util.findings import table
 from kybern.client.memory_store import MemoryStore
 from kybern.config.loading import load
-from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, MasterConfig, NodeConfig, StoreConfig
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.pb.etcd import kv_pb2, maintenance_pb2, maintenance_pb2_grpc
@@ -225,7 +224,7 @@ async def test_status_with_only_a_kubeconfig(tmp_path: Path, capsys: pytest.Capt
     async def status(*words: str) -> tuple[int, str]:
         return await asyncio.to_thread(run, [*words, "--kubeconfig", str(kubeconfig)]), capsys.readouterr().out
 
-    async with ApiServer(MemoryStore(), cluster=new_cluster()) as server:
+    async with ApiServer(MemoryStore(), cluster=Cluster()) as server:
         for severity, code in ((None, 0), (Severity.WARNING, 0), (Severity.CRITICAL, 1)):
             reported[:] = (
                 [Finding(FindingReason("Odd"), "It is \x1b[31modd.", Next("Look", "ls"), severity=severity)]
@@ -257,7 +256,7 @@ async def test_why_says_in_which_namespace_it_has_looked(tmp_path: Path, capsys:
         return capsys.readouterr().err
 
     async with (
-        ApiServer(MemoryStore(), cluster=new_cluster()) as server,
+        ApiServer(MemoryStore(), cluster=Cluster()) as server,
         serve(server.handlers, server.authenticator, tmp_path) as served,
     ):
         assert await complaint("deploy/web") == (

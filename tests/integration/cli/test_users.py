@@ -25,8 +25,7 @@ from kybern.client.grpc import GrpcClient
 from kybern.client.kubeconfig import Access, read_access
 from kybern.client.objects import ObjectsClient
 from kybern.config.loading import dump, load
-from kybern.config.models import Audit, FakeRuntime, MasterConfig, NodeConfig, Tls
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Audit, Cluster, FakeRuntime, MasterConfig, NodeConfig, Tls
 from kybern.pb.v1 import nodes_pb2, nodes_pb2_grpc
 from kybern.rpc.credentials import open_channel
 from kybern.struct import replace
@@ -113,7 +112,7 @@ def watch(access: Access):
 def machine(tmp_path_factory):
     top = tmp_path_factory.mktemp("m1")
     layout, ports = Layout(top / "etc", top / "data"), Ports(*(free_port() for _ in Ports.__annotations__))
-    file = ClusterFile(f"https://{HOST}:{ports.rest}", {"m1": HOST}, new_cluster(), ports)
+    file = ClusterFile(f"https://{HOST}:{ports.rest}", {"m1": HOST}, Cluster(), ports)
     membership.init(file, "m1", layout, pki.utc_now())
     membership.add_local_node(layout, NodeOptions(), pki.utc_now())
     folder = layout.folder

@@ -14,7 +14,6 @@ from kybern.client.memory_store import MemoryStore
 from kybern.client.store import StoreClient
 from kybern.clock import LoopClock
 from kybern.config.models import Cluster, ControllersConfig
-from kybern.config.new_cluster import new_cluster
 from kybern.document import Document
 from kybern.rpc.agents import AgentDialer
 from master.apiserver.local_client import LocalClient
@@ -94,7 +93,7 @@ async def serving(
 ) -> AsyncIterator[ServedWorld]:
     """An API server with nodes whose agents run; nobody leads yet."""
     clock, store = clock or LoopClock(), store or MemoryStore()
-    cluster = cluster or new_cluster(default_toleration_seconds=5)
+    cluster = cluster or Cluster(default_toleration_seconds=5)
     async with ApiServer(store, cluster=cluster, signing_key=SIGNING_KEY, clock=clock, rng=random.Random(1)) as server:
         world = ServedWorld(server, cluster, clock, **agents)
         await bootstrap(server)

@@ -19,8 +19,7 @@ from kybern.client.controller import ControllerContext
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.clock import SystemClock
-from kybern.config.models import ControllersConfig
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, ControllersConfig
 from master.controllers.cloud.nodes import CloudNodeController
 from master.controllers.main import TABLE, run_controllers
 from master.controllers.network.load_balancers import LoadBalancerController
@@ -70,7 +69,7 @@ async def scenario(folder: Path, state: Path) -> None:
         },
     )
     informers = Informers(client)
-    context = ControllerContext(client, informers, new_cluster(cloud_provider=f"unix://{folder}/cloud.sock"))
+    context = ControllerContext(client, informers, Cluster(cloud_provider=f"unix://{folder}/cloud.sock"))
     config = ControllersConfig(sorted(TABLE.keys() - {CloudNodeController.name, LoadBalancerController.name}))
 
     def read(kind: str) -> dict[str, Any]:

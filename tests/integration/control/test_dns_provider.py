@@ -10,8 +10,7 @@ from base64 import b64encode
 import pytest
 from aiohttp import web
 
-from kybern.config.models import Acme, AcmeDns
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Acme, AcmeDns, Cluster
 from kybern.host import dns_library
 from kybern.problems import problems
 from master.controllers.network.acme.dns01 import library, provider
@@ -73,7 +72,7 @@ async def test_a_master_without_the_packages_of_its_provider_names_the_command(m
     async def agrees() -> bool:
         return bool(shown()) == bool(absent)
 
-    cluster = new_cluster(acme=Acme("a@example.org", dns=AcmeDns("route53", ["a.example"])))
+    cluster = Cluster(acme=Acme("a@example.org", dns=AcmeDns("route53", ["a.example"])))
     async with asyncio.TaskGroup() as tasks:
         task = tasks.create_task(library.report_while_missing(cluster))
         await until(agrees)

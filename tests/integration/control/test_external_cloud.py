@@ -23,7 +23,7 @@ from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS
 from kybern.api.records.nodes.node_claims import CLAIM
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.api.wellknown import TAINT_OUT_OF_SERVICE
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.findings import Finding, Ref
 from kybern.pb.v1 import cloud_pb2
@@ -109,7 +109,7 @@ class Cloud(Checked):
 
 @contextlib.asynccontextmanager
 async def in_cloud(provider: str = "external") -> AsyncIterator[Cloud]:
-    async with serving(cluster=new_cluster()) as world:
+    async with serving(cluster=Cluster()) as world:
         cloud = Cloud(world)
         role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}
         subjects = [{"kind": "User", "name": CONTROLLER.name}]

@@ -15,7 +15,7 @@ from kybern.api.helpers.pods.tolerations import FAILOVER_CONDITION, NOT_READY, U
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.clock import run_virtual
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.document import Document
 from master.admission.attributes import AdmissionRequest
 from master.admission.plugins.default_tolerations import DefaultTolerationSeconds
@@ -34,7 +34,7 @@ Start = Callable[[ServedWorld], Awaitable[object]]
 
 def cluster(**settings: Any) -> contextlib.AbstractAsyncContextManager[ServedWorld]:
     """Only n1 so far, so that pods start there; nobody leads yet."""
-    return serving(1, cluster=new_cluster(**settings))
+    return serving(1, cluster=Cluster(**settings))
 
 
 async def lose_n1(world: ServedWorld, pods: int = 1, **n2: Any) -> set[str]:

@@ -23,7 +23,7 @@ from kybern.bootstrap import tokens
 from kybern.bootstrap.ca_replacement import Stage
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import SystemClock
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
@@ -49,7 +49,7 @@ def test_when_an_old_token_ends(pod: BoundObject | None, refused_from: Stage) ->
 
 async def test_only_a_node_with_its_certificate_gets_a_token_of_the_new_key() -> None:
     keys = keys_at(Stage.NEW_POD_TOKENS, OLD, NEW)
-    async with ApiServer(MemoryStore(), cluster=new_cluster(), signing_key=lambda: keys) as server:
+    async with ApiServer(MemoryStore(), cluster=Cluster(), signing_key=lambda: keys) as server:
         admin = LocalClient(server.handlers, users.APISERVER)
         await admin.create(resources.NAMESPACES, {"metadata": {"name": "ns"}})
         await admin.create(resources.SERVICE_ACCOUNTS, {"metadata": {"name": "default"}}, "ns")
@@ -78,7 +78,7 @@ async def test_finalizers_keep_neither_a_join_token_nor_a_certificate_request() 
     }
     held, secret = {"finalizers": ["example.org/keep"]}, tokens.to_secret(tokens.new(None, masters=True))
     secret["metadata"] |= held
-    async with ApiServer(MemoryStore(), cluster=new_cluster()) as server:
+    async with ApiServer(MemoryStore(), cluster=Cluster()) as server:
         admin: Any = LocalClient(server.handlers, users.APISERVER)
         await admin.create(resources.NAMESPACES, {"metadata": {"name": tokens.NAMESPACE}})
         await admin.create(resources.SECRETS, secret, tokens.NAMESPACE)
@@ -92,7 +92,7 @@ async def test_finalizers_keep_neither_a_join_token_nor_a_certificate_request() 
 
 
 async def test_the_accounts_that_are_used_from_outside_are_found() -> None:
-    async with ApiServer(MemoryStore(), cluster=new_cluster()) as server:
+    async with ApiServer(MemoryStore(), cluster=Cluster()) as server:
         admin: Any = LocalClient(server.handlers, users.APISERVER)
         for namespace, names in (("kybern-users", ["default", "ada"]), ("shop", ["ci", "operator", "without-role"])):
             await admin.create(resources.NAMESPACES, {"metadata": {"name": namespace}})
@@ -107,7 +107,7 @@ async def test_the_accounts_that_are_used_from_outside_are_found() -> None:
 
 
 async def test_a_hold_covers_every_destination_and_then_those_of_all_thefts() -> None:
-    async with ApiServer(MemoryStore(), cluster=new_cluster()) as server:
+    async with ApiServer(MemoryStore(), cluster=Cluster()) as server:
         admin: Any = LocalClient(server.handlers, users.APISERVER)
         await admin.create(resources.NAMESPACES, {"metadata": {"name": "kube-system"}})
 

@@ -19,7 +19,7 @@ from kybern.client.memory_store import MemoryStore
 from kybern.client.rest import Api
 from kybern.client.store import StoreClient, WatchBatch
 from kybern.clock import run_virtual
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from master.apiserver.grpc.server import grpc_server
 from master.apiserver.server import ApiServer
 from master.auth import users
@@ -57,7 +57,7 @@ class LaggingStore:
 async def two_masters() -> AsyncIterator[tuple[ServedWorld, ApiServer, LaggingStore]]:
     async with serving(nodes=0) as world, world.reign("m1"):
         store = LaggingStore(world.server.storage.store)
-        async with ApiServer(cast(StoreClient, store), cluster=new_cluster(), clock=world.clock) as other:
+        async with ApiServer(cast(StoreClient, store), cluster=Cluster(), clock=world.clock) as other:
             yield world, other, store
 
 
@@ -189,7 +189,7 @@ def test_crds_that_change_while_the_cache_is_refilled() -> None:
 
 async def test_starting_master_answers_503_and_clients_retry(tmp_path: Path) -> None:
     store, config = MemoryStore(), make_config(tmp_path)
-    server = ApiServer(store, cluster=new_cluster())
+    server = ApiServer(store, cluster=Cluster())
     rest = RestServer(server.handlers, server.authenticator, config, server.ready, definitions=server.definitions)
     rpc = grpc_server(server.handlers, config.grpc_address, config.tls)
     client, served = GrpcClient([config.grpc_address], tls(tmp_path, "admin")), Served(rest, config, tmp_path)

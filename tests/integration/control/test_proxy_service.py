@@ -14,7 +14,7 @@ from kybern import reasons
 from kybern.api import resources
 from kybern.api.helpers.cloud import PROXY_SERVICE
 from kybern.api.types.ingresses import AUTOSTART, PORT_LABELS, PROXY_READY, SERVING
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from tests.integration.control.findings import Checked
 from tests.integration.control.gateways import GATEWAYS, installed, make
 from tests.integration.control.served import ServedWorld, serving
@@ -49,7 +49,7 @@ def endpoints(world: ServedWorld) -> dict[str, list[int]]:
 @contextlib.asynccontextmanager
 async def balanced(provider: str = "external") -> AsyncIterator[ServedWorld]:
     """Two nodes that can run the proxy, the example's Service, and then an Ingress."""
-    async with serving(cluster=new_cluster(cloud_provider=provider)) as world, world.reign("m1"):
+    async with serving(cluster=Cluster(cloud_provider=provider)) as world, world.reign("m1"):
         for number in (1, 2):
             status = {
                 "addresses": [{"type": "InternalIP", "address": f"10.0.0.{number}"}],

@@ -23,7 +23,7 @@ from kybern.api.records.record_json import encode
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.config.live import LiveSettings
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.problems import PROBLEMS, Problems
 from master.apiserver.local_client import LocalClient
@@ -98,7 +98,7 @@ async def team(placement: Any = "strict") -> AsyncIterator[Team]:
         own, client = Team(world), LocalClient(world.server.handlers, users.CONTROLLERS)
         role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}
         await own.create("RoleBinding", "default", roleRef=role, subjects=[{"kind": "User", "name": TENANT.name}])
-        settings = LiveSettings(new_cluster(tenant_placement=placement))
+        settings = LiveSettings(Cluster(tenant_placement=placement))
         context = ControllerContext(client, Informers(client), clock=world.clock, live=settings)
         token = PROBLEMS.set(own.problems)
         parts = [
@@ -147,12 +147,11 @@ async def test_a_taint_keeps_a_tenants_import_off_a_node_until_a_pod_tolerates_i
 @pytest.mark.parametrize("rule", ["taint", "object.spec.containers[0].image == 'ours'"])
 @pytest.mark.parametrize("placement", ["strict", "lenient"])
 @virtual
-async def test_an_upgraded_cluster_allows_what_is_in_doubt_and_says_so(placement: str, rule: str) -> None:
+async def test_only_lenient_placement_allows_what_is_in_doubt(placement: str, rule: str) -> None:
     async with team(placement) as own:
         await (own.taint() if rule == "taint" else own.require(rule))
         is_lenient = placement == "lenient"
         assert (await own.import_("n2") == "imported on node n2") == is_lenient
-        assert ("TenantPlacementLenient" in [finding.reason for finding in own.problems.current()]) == is_lenient
 
 
 @virtual

@@ -17,8 +17,7 @@ from kybern.client.kubeconfig import read_access
 from kybern.client.memory_store import MemoryStore
 from kybern.client.rest import Api
 from kybern.clock import SystemClock
-from kybern.config.models import NodeConfig, Tls
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, NodeConfig, Tls
 from kybern.images import push as client
 from kybern.images.manifests import digest_of
 from kybern.rpc.agents import AgentAddress, AgentDialer
@@ -158,7 +157,7 @@ class World:
 async def empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
     """A cluster without nodes. The client does not retry."""
     monkeypatch.setattr(client, "_RETRY_DELAYS", ())
-    store, cluster = MemoryStore(), new_cluster()
+    store, cluster = MemoryStore(), Cluster()
     async with (
         ApiServer(store, cluster=cluster, signing_key=SIGNING_KEY) as server,
         contextlib.AsyncExitStack() as stack,

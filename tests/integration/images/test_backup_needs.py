@@ -11,7 +11,7 @@ from kybern.api.records.backups.volume_backups import Backup
 from kybern.api.resources import DEPLOYMENTS
 from kybern.backups.errors import BackupError
 from kybern.backups.marks import Listing
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from master.cluster_backup import saving
 from master.images.pinned import CHECK_INTERVAL
 from tests.image_archives import saved
@@ -71,7 +71,7 @@ class Rig:
 
 @pytest.fixture
 async def rig(world, monkeypatch):
-    world.server.settings.set(new_cluster(image_keep_last=1, image_ttl=0))
+    world.server.settings.set(Cluster(image_keep_last=1, image_ttl=0))
     for number in range(1, 5):
         await world.push(saved(f"app:{number}", b"layer"))
         world.clock.skipped += 60

@@ -6,8 +6,7 @@ import json
 import pytest
 
 from kybern.api.resources import SECRETS
-from kybern.config.models import ImageRegistry
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, ImageRegistry
 from node.agent.images.cluster import ClusterImages
 from node.runtime.fake.runtime import FakeRuntime
 from node.runtime.interface import ContainerRuntimeError
@@ -26,7 +25,7 @@ async def attempts(world, image, own=None, runtime_says="no", **registries):
         tried.append(("runtime", login and login["username"]))
         raise ContainerRuntimeError(runtime_says)
 
-    world.server.settings.set(new_cluster(registries=registries))
+    world.server.settings.set(Cluster(registries=registries))
     runtime = FakeRuntime(world.clock)
     cluster = ClusterImages(world.grpc("node"), runtime, world.blobs["n1"])
     vars(cluster)["_relay"], vars(runtime)["pull_image"] = relay, pull_image

@@ -12,7 +12,6 @@ from kybern.api.records.backups.volume_backups import Backup
 from kybern.api.resources import DEPLOYMENTS
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.config.models import Cluster, VolumeBackup
-from kybern.config.new_cluster import new_cluster
 from kybern.images import push as client
 from kybern.images.manifests import UNUSED_TIMEOUT, Blob, digest_of
 from kybern.images.references import parse
@@ -23,14 +22,14 @@ from node.images import blob_store
 from tests.image_archives import saved
 
 DAY = 86_400.0
-TTL = new_cluster().image_ttl
+TTL = Cluster().image_ttl
 
 
 @pytest.fixture
 async def builds(world):
     """The builds app:1 to app:4, an hour apart, in a cluster that keeps one."""
     world.dialer.keeps = True
-    world.server.settings.set(new_cluster(image_keep_last=1))
+    world.server.settings.set(Cluster(image_keep_last=1))
     for number in range(1, 5):
         await world.push(saved(f"app:{number}", b"layer %d" % number))
         await world.maintain(after=3600)
@@ -115,7 +114,7 @@ async def test_a_kept_backup_keeps_what_ran_when_it_was_made(builds):
 
 
 async def test_nothing_goes_while_the_backups_are_not_known(builds):
-    builds.server.settings.set(new_cluster(image_keep_last=1, volume_backup=VolumeBackup("/mnt/backup")))
+    builds.server.settings.set(Cluster(image_keep_last=1, volume_backup=VolumeBackup("/mnt/backup")))
     assert len(await left_after(builds, 2 * TTL)) == 4
     assert set(await reported(builds)) == {reasons.IMAGE_EXPIRY_WAITING}
 
@@ -126,8 +125,8 @@ async def test_nothing_goes_while_the_gate_is_closed(builds):
 
 
 async def test_a_shorter_retention_that_comes_back_with_a_snapshot_removes_nothing(builds):
-    builds.server.settings.set(new_cluster(image_keep_last=3), {"image_keep_last": 2})
-    builds.server.settings.set(new_cluster(image_keep_last=1), {"image_keep_last": 1})
+    builds.server.settings.set(Cluster(image_keep_last=3), {"image_keep_last": 2})
+    builds.server.settings.set(Cluster(image_keep_last=1), {"image_keep_last": 1})
     assert await left_after(builds, 2 * TTL) == ["app:2", "app:3", "app:4"]
 
 
@@ -188,7 +187,7 @@ async def test_what_happens_while_the_gate_waits_keeps_an_image(builds, event):
 
 
 async def test_images_of_one_second_count_as_the_newest_together(world, monkeypatch):
-    world.server.settings.set(new_cluster(image_keep_last=1, image_ttl=0))
+    world.server.settings.set(Cluster(image_keep_last=1, image_ttl=0))
     monkeypatch.setattr(world.clock, "now", Mock(return_value=world.clock.now()))
     for name in ("app:1", "app:2"):
         await world.push(saved(name, b"layer"))
@@ -205,7 +204,7 @@ async def test_an_image_that_has_had_its_time_causes_no_more_writes(builds):
 
 async def test_an_upgraded_cluster_keeps_all_and_is_offered_the_retention(builds):
     assert parse_settings([]).image_keep_last == 10
-    builds.server.settings.set(parse_settings([], Cluster()))
+    builds.server.settings.set(Cluster(image_keep_last=5000))
     assert not await reported(builds)
     for number in range(5, 12):
         builds.clock.skipped += 60

@@ -24,8 +24,7 @@ from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient
 from kybern.clock import LoopClock, SystemClock
 from kybern.config.live import LiveSettings
-from kybern.config.models import VolumeBackup
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, VolumeBackup
 from kybern.document import Document
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups.repository import Destinations
@@ -141,7 +140,7 @@ async def site_in(folder: Path) -> AsyncIterator[Site]:
     """The cluster, with its files in a folder."""
     clock = LoopClock(datetime.now(UTC) - timedelta(seconds=asyncio.get_running_loop().time()))
     (folder / "destination").mkdir(parents=True)
-    settings = LiveSettings(new_cluster(volume_backup=VolumeBackup(destination=str(folder / "destination"))))
+    settings = LiveSettings(Cluster(volume_backup=VolumeBackup(destination=str(folder / "destination"))))
     async with (
         serving(nodes=0, clock=clock) as world,
         serve(

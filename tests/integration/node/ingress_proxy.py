@@ -26,7 +26,7 @@ from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.clock import SystemClock
 from kybern.config.live import LiveSettings
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.process.event_loop import EventLoop
 from node.proxy.ingress.haproxy.process import Haproxy
 from node.proxy.ingress.server import IngressServer
@@ -46,7 +46,7 @@ class Proxy:
         self.folder = folder
         self.ports = (free_port(), free_port())
         self.backend_ports: dict[str, int] = {}
-        self.live = LiveSettings(new_cluster())
+        self.live = LiveSettings(Cluster())
         self._count = 0
         self.client.put(
             resources.INGRESS_CLASSES, {"metadata": {"name": "kybern"}, "spec": {"controller": "kybern.io/ingress"}}

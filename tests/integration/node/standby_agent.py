@@ -20,8 +20,7 @@ from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.clock import SystemClock
 from kybern.config.live import LiveSettings
-from kybern.config.models import ClusterDns
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, ClusterDns
 from node.dns.stack import DnsStack
 from node.network.informers import NetworkInformers
 from node.network.linux.fd_store import FdStore
@@ -49,7 +48,7 @@ class OneRelay:
 async def main(data_dir: str, address: str, port: str, target_port: str) -> None:
     client, store, pods = FakeClient(), FdStore(), LocalPods()
     settings, informers = replace(SETTINGS, dns=IPv4Address(address)), Informers(client)
-    live = LiveSettings(new_cluster(dns=ClusterDns(hosts={"git.example.org": ["192.0.2.7"]})))
+    live = LiveSettings(Cluster(dns=ClusterDns(hosts={"git.example.org": ["192.0.2.7"]})))
     upstream = [f"{address}:9"]
     shared, namespaces = NetworkInformers(informers), informers.of(kinds.NAMESPACES)
     dns = DnsStack(settings, upstream, live, shared, namespaces, pods, SystemClock(), store).server

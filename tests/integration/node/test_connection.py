@@ -20,8 +20,7 @@ from kybern.client.informer import Informer
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import SystemClock
 from kybern.config.addresses import split
-from kybern.config.models import NodeConfig
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, NodeConfig
 from kybern.key import Key
 from kybern.pb.v1 import objects_pb2_grpc
 from kybern.rpc.server import RpcServer
@@ -38,7 +37,7 @@ from tests.integration.apiserver.conftest import api_server
 from tests.integration.apiserver.grpc_servers import connected, serving
 from tests.waiting import eventually_async
 
-CLUSTER = new_cluster(node_lease_interval=0.5)
+CLUSTER = Cluster(node_lease_interval=0.5)
 
 
 class Scene:

@@ -15,8 +15,7 @@ from kybern.api.types import Lease, decode
 from kybern.client.fake import FakeClient
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import LoopClock, SystemClock, run_virtual
-from kybern.config.models import NodeConfig, Tls
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, NodeConfig, Tls
 from kybern.struct import replace
 from node.agent.nodestatus.lease import NAMESPACE, NodeLease
 from node.heartbeat import BackupHeartbeat
@@ -28,7 +27,7 @@ from tests.integration.apiserver.grpc_servers import connected, serving
 
 
 def config_of(tls: Tls, **cluster: Any) -> NodeConfig:
-    return NodeConfig("n1", "127.0.0.1", "127.0.0.1:0", [], tls, Path(), cluster=new_cluster(**cluster))
+    return NodeConfig("n1", "127.0.0.1", "127.0.0.1:0", [], tls, Path(), cluster=Cluster(**cluster))
 
 
 def test_lease_renewals_slower_than_their_interval_still_arrive(monkeypatch: pytest.MonkeyPatch) -> None:

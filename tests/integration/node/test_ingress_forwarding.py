@@ -17,8 +17,7 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.types.acme import CHALLENGE_PATH
-from kybern.config.models import ClusterIngress
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, ClusterIngress
 from kybern.config.settings import overlay
 from master.controllers.network.acme import self_check
 from node.proxy.ingress.config.requests import HEALTH_PATH
@@ -40,7 +39,7 @@ async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
 
 
 def configure(scene: Scene, **settings: Any) -> None:
-    scene.proxy.live.set(new_cluster(ingress=ClusterIngress(**settings)))
+    scene.proxy.live.set(Cluster(ingress=ClusterIngress(**settings)))
 
 
 def v1(client: str, port: int = 80) -> bytes:
@@ -214,4 +213,4 @@ async def test_auth_url_and_acme_self_check_work_with_a_balancer_on_the_node(sce
 )
 def test_addresses_of_balancers_are_checked(field: str, value: list[str], rule: str) -> None:
     with pytest.raises(ValueError, match=f"ingress.{field}.*{rule}"):
-        overlay(new_cluster(), {"ingress": {field: value}})
+        overlay(Cluster(), {"ingress": {field: value}})

@@ -16,7 +16,7 @@ async def _over_ipv6(proxy, host):
 @on_the_agents_loop
 async def test_a_new_cluster_answers_on_ipv6_and_an_upgraded_one_opens_no_port(proxy):
     new = proxy.live.current
-    proxy.live.set(Cluster())
+    proxy.live.set(Cluster(ingress_ipv6=False))
     proxy.ingress("a/open", "open.test/")
     proxy.ingress("a/office", "office.test/", annotations={NGINX + "allowlist-source-range": "127.0.0.0/8"})
     async with proxy.agent():

@@ -13,8 +13,7 @@ from aiohttp import web
 from kybern.api import resources
 from kybern.api.records.ingress.ingress_annotations import AUTH_REDIRECTS, NGINX, RATE_LIMIT
 from kybern.api.types.ingresses import OWN_CONTROLLER, RATE_LIMITS
-from kybern.config.models import ClusterIngress
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, ClusterIngress
 from tests.integration.node.ingress_scene import Scene, add_route, scene_in
 from tests.waiting import eventually_async
 
@@ -57,7 +56,7 @@ async def test_annotations_that_were_ignored_act_only_once_the_class_says_so(sce
 
 async def test_limits_go_by_the_client_behind_a_balancer(scene: Scene) -> None:
     turn_on(scene)
-    scene.proxy.live.set(new_cluster(ingress=ClusterIngress(forwarded_headers_from=["127.0.0.1"])))
+    scene.proxy.live.set(Cluster(ingress=ClusterIngress(forwarded_headers_from=["127.0.0.1"])))
     arrived, release = asyncio.Event(), asyncio.Event()
 
     async def slow(request: web.BaseRequest) -> web.Response:

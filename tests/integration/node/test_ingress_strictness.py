@@ -11,7 +11,7 @@ import pytest
 from aiohttp import web
 
 from kybern.api import resources
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from tests.integration.node.ingress_proxy import until
 from tests.integration.node.ingress_scene import Scene, add_route, scene_in
 from tests.unit.node.proxy.objects import service_document
@@ -181,7 +181,7 @@ async def test_auth_url_and_foreign_endpoints_keep_to_network_policies_cve_2021_
         await until(holds)
 
     proxy, address = scene.proxy, "127.1.0.5"
-    proxy.live.set(new_cluster(pod_cidr="127.1.0.0/16"))
+    proxy.live.set(Cluster(pod_cidr="127.1.0.0/16"))
     port = await scene.serve("judge", judge, address=address)
     pod = {"metadata": {"namespace": "sso", "name": "web"}, "status": {"podIP": address}}
     proxy.client.put(resources.PODS, pod)
@@ -233,7 +233,7 @@ async def test_request_for_authentication_comes_to_the_proxy_as_a_pods(scene: Sc
 
     scene.service("c/web", await scene.serve("judge", judge))
     scene.ingress("c/local", "local.test/", whitelist_source_range="127.0.0.1")
-    scene.ingress("c/pods", "pods.test/", whitelist_source_range=new_cluster().pod_cidr)
+    scene.ingress("c/pods", "pods.test/", whitelist_source_range=Cluster().pod_cidr)
     for name in ("local", "pods"):
         snippet = f"proxy_set_header Host {name}.test;"
         scene.ingress(f"a/{name}", f"to-{name}.test/", auth_url="http://$host/", auth_snippet=snippet)
@@ -244,4 +244,4 @@ async def test_request_for_authentication_comes_to_the_proxy_as_a_pods(scene: Sc
     async with scene.proxy.agent():
         await scene.proxy.settle()
         assert await statuses(scene, expected) == expected
-        assert sources == [new_cluster().pod_cidr.partition("/")[0], "127.0.0.1"]
+        assert sources == [Cluster().pod_cidr.partition("/")[0], "127.0.0.1"]

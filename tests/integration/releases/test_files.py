@@ -12,7 +12,7 @@ from kybern.admin.fleet.planning import inventory
 from kybern.admin.moving import folder
 from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.clock import SystemClock
-from kybern.config import settings
+from kybern.config import legacy_defaults, settings
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 from kybern.images import references
@@ -40,17 +40,19 @@ def test_the_configuration_files_are_loaded(stored):
     assert (store.name, master.name, node.name) == ("m1", "m1", "n1")
     assert master.store == [store.client_address]
     assert master.cluster == cluster
-    assert node.cluster == settings.for_nodes(cluster)
+    assert node.cluster == cluster
     assert (cluster.name, cluster.pod_cidr) == ("stored", "10.244.0.0/16")
 
 
 @each_release_with(Format.NEW_CLUSTER_SETTINGS)
 def test_the_settings_that_a_new_cluster_got_stay_in_effect(stored):
-    master = load(stored.folder / "etc/master.yaml", MasterConfig).cluster
+    path = stored.folder / "etc/master.yaml"
+    migrated = legacy_defaults.migrated(legacy_defaults.file_settings(path.read_bytes()), {})
+    master = settings.overlay(load(path, MasterConfig).cluster, migrated)
     assert (master.public_addresses, master.volume_backup_pause, master.tenant_placement) == ("auto", "auto", "strict")
     assert (master.max_token_ttl, master.image_keep_last, master.leftover_days) == (365 * 86_400, 10, 90)
     node = load(stored.folder / "etc/node.yaml", NodeConfig).cluster
-    assert settings.with_cluster_file(node, stored.folder / "etc/cluster.yaml").pod_confinement == "docker"
+    assert settings.overlay(node, migrated) == master
 
 
 @each_release_with(Format.CLUSTER_FILE)

@@ -14,8 +14,7 @@ from typing import Any
 import aiohttp
 import yaml
 
-from kybern.config.models import MasterConfig, Tls
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, MasterConfig, Tls
 from kybern.pki import Identity, issue, load_key_pair, new_ca, utc_now
 from master.apiserver.audit import AuditLog
 from master.control_plane_status import CONTROL_PLANE
@@ -50,7 +49,7 @@ def make_config(folder: Path) -> MasterConfig:
         store_tls=tls(folder, "server"),
         client_tls=tls(folder, "master"),
         service_account_key=folder / "server.key",
-        cluster=new_cluster(),
+        cluster=Cluster(),
     )
 
 

@@ -26,7 +26,7 @@ from kybern.api.kinds.apiregistration import API_SERVICES
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.client.memory_store import MemoryStore
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from master.apiserver.bootstrap.front_proxy import ClusterAuthenticationTrustController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
@@ -154,7 +154,7 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     config, store, extension, port = make_config(tmp_path), MemoryStore(), Extension(), free_port()
     agent_port = free_port()
     agent = await start_agent(FakeAgent(), f"127.0.0.1:{agent_port}", tls(tmp_path, "node"))
-    async with ApiServer(store, cluster=new_cluster()) as server, listening(extension.answer, port, tmp_path):
+    async with ApiServer(store, cluster=Cluster()) as server, listening(extension.answer, port, tmp_path):
         client = LocalClient(server.handlers, users.APISERVER)
         await bootstrap(server)
         await ClusterAuthenticationTrustController(client, config.client_tls, server.lookup).write()

@@ -24,7 +24,7 @@ from hypothesis import strategies as st
 from kybern.api import resources, schema
 from kybern.api.resources import Resource
 from kybern.client.memory_store import MemoryStore
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from master.apiserver.server import ApiServer
 from tests.integration.apiserver import valid
 from tests.integration.apiserver.api import Api
@@ -144,7 +144,7 @@ async def test_fuzzed_requests_cause_no_internal_server_error(tmp_path: Path) ->
     generated = await asyncio.to_thread(generate)
     store = MemoryStore()
     faults, codes = [], Counter[int]()
-    async with ApiServer(store, cluster=new_cluster(), rng=Random(1)) as server:
+    async with ApiServer(store, cluster=Cluster(), rng=Random(1)) as server:
         await Api(server).prepare()
         async with serve(server.handlers, server.authenticator, tmp_path) as served, served.session() as session:
             for one in generated:

@@ -14,7 +14,7 @@ from kybern.client._failover import known_cluster
 from kybern.client.kubeconfig import read_access
 from kybern.client.memory_store import MemoryStore
 from kybern.client.rest import Api
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from master.apiserver.bootstrap.controller import api_slices
 from master.apiserver.bootstrap.master_leases import Address
 from master.apiserver.local_client import LocalClient
@@ -33,7 +33,7 @@ async def master(folder, *groups):
     store, config = MemoryStore(), make_config(folder)
     own = pki.issue(pki.new_ca("ca", pki.utc_now()), pki.Identity("m1", groups), pki.utc_now())
     own.write(config.client_tls.cert, config.client_tls.key)
-    async with ApiServer(store, cluster=new_cluster(), signing_key=SIGNING_KEY) as server:
+    async with ApiServer(store, cluster=Cluster(), signing_key=SIGNING_KEY) as server:
         await bootstrap(server)
         (masters,) = api_slices([Address("192.0.2.1", 6443)], ["192.0.2.1", "192.0.2.2"])
         await LocalClient(server.handlers, APISERVER).create(resources.ENDPOINT_SLICES, masters, "default")

@@ -16,7 +16,7 @@ from kybern.cli.util import kubeconfig
 from kybern.client.kubeconfig import read_access
 from kybern.client.memory_store import MemoryStore
 from kybern.client.objects import ObjectsClient
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.explain.control_plane import ControlPlane
 from kybern.explain.fetch import fetch_and_explain
 from master.apiserver.local_client import LocalClient
@@ -66,7 +66,7 @@ class Users:
 @pytest.fixture
 async def users(tmp_path, monkeypatch):
     store, config = MemoryStore(), make_config(tmp_path)
-    async with ApiServer(store, cluster=new_cluster(), signing_key=SIGNING_KEY) as server:
+    async with ApiServer(store, cluster=Cluster(), signing_key=SIGNING_KEY) as server:
         await bootstrap(server)
         rest = RestServer(server.handlers, server.authenticator, config)
         await rest.start()
@@ -182,7 +182,7 @@ async def test_a_kubeconfig_that_is_read_again_during_the_work_is_not_renewed_th
 
 async def test_a_renewal_never_shortens_the_life_of_a_kubeconfig(users):
     file = await users.add("ada")
-    users.server.settings.set(new_cluster(max_token_ttl=86_400))
+    users.server.settings.set(Cluster(max_token_ttl=86_400))
     users.days, access, before = 250, read_access([file]), file.read_text()
     assert await renewal.renew(ObjectsClient(access), access.token, [file]) is None
     assert file.read_text() == before

@@ -16,7 +16,6 @@ import pytest
 from kybern.api import resources
 from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
 from kybern.client.memory_store import MemoryStore
-from kybern.config.new_cluster import new_cluster
 from master.apiserver.server import ApiServer
 from tests.integration.apiserver.api import Api, node, pod
 from tests.integration.apiserver.certificate_requests import request
@@ -57,7 +56,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     program = find_kubectl()
     assert program is not None, "no kubectl: set KYBERN_KUBECTL, or run `make up` once"
     store = MemoryStore()
-    async with ApiServer(store, cluster=new_cluster(), rng=Random(1)) as server:
+    async with ApiServer(store, rng=Random(1)) as server:
         api = Api(server)
         await api.prepare()
         await api.create(resources.NODES, node("n1"))

@@ -15,7 +15,7 @@ from kybern.api.errors import StatusError
 from kybern.client.kubeconfig import read_access
 from kybern.client.memory_store import MemoryStore
 from kybern.client.rest import Api as RestApi
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from master.apiserver.server import ApiServer
 from tests.integration.apiserver.api import Api, node, pod
 from tests.integration.rest.serving import Served, serve
@@ -27,7 +27,7 @@ WHY, TIMELINE = "/kybern/v1/why", "/kybern/v1/timeline"
 async def served(tmp_path: Path) -> AsyncIterator[Served]:
     """An API server with a node that is too small for the pod `large`."""
     store = MemoryStore()
-    async with ApiServer(store, cluster=new_cluster(), rng=Random(1)) as server:
+    async with ApiServer(store, cluster=Cluster(), rng=Random(1)) as server:
         api = Api(server)
         await api.bootstrap()
         await api.create(resources.SERVICE_ACCOUNTS, {"metadata": {"name": "default"}})

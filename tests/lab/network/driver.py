@@ -20,8 +20,7 @@ from kybern.client.fake import FakeClient
 from kybern.client.informer import Informer, Informers
 from kybern.clock import SystemClock
 from kybern.config.live import LiveSettings
-from kybern.config.models import DockerRuntime, IngressProxy, NodeConfig, Tls
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, DockerRuntime, IngressProxy, NodeConfig, Tls
 from kybern.key import Key
 from kybern.process import logs
 from kybern.struct import replace
@@ -173,7 +172,7 @@ def main() -> None:
         upstream_dns=[upstream],
         service_routing=backend,  # type: ignore[arg-type]
         ingress=IngressProxy() if options else None,
-        cluster=new_cluster(**settings),
+        cluster=Cluster(**settings),
     )
 
     # None for an agent that reaches no master.

@@ -100,7 +100,7 @@ def test_a_published_port_answers_at_both_addresses(provider: Provider) -> None:
 
 
 def test_an_upgraded_cluster_keeps_the_port_closed(provider: Provider) -> None:
-    provider.publish(Cluster(), 8001)
+    provider.publish(Cluster(public_addresses="never"), 8001)
     for public, private in zip(PUBLIC, PRIVATE, strict=True):
         assert answer(provider.neighbour, private, 8001)[0] == "on-p1"
         with pytest.raises(ConnectionRefusedError):

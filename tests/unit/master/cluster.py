@@ -21,7 +21,7 @@ from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.client.interface import Client, Fence
 from kybern.clock import LoopClock, rfc3339, rfc3339_micro
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.document import Document
 from master.controllers.main import run_controllers
 from master.scheduler.main import run_scheduler
@@ -148,7 +148,7 @@ class World:
         self.clock = LoopClock()
         self.client = FakeClient(self.clock)
         self.agents = Agents(self.client, self.clock, **agents)
-        self.cluster = new_cluster(default_toleration_seconds=10)
+        self.cluster = Cluster(default_toleration_seconds=10)
         for name in SYSTEM_NAMESPACES:
             self.client.put(
                 resources.NAMESPACES,

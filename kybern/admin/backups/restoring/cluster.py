@@ -26,7 +26,7 @@ from kybern.admin.backups.restoring.source import Source, describe, keyring_of
 from kybern.admin.reporting import Report
 from kybern.admin.users.restored import carry_revocations_over, notes_on_credentials
 from kybern.api import resources
-from kybern.api.records import record_json
+from kybern.api.records import migrations, record_json
 from kybern.api.records.backups import recovery
 from kybern.api.records.backups.recovery import Recovery
 from kybern.api.records.backups.volume_backups import PASSWORD_SECRET, Backup
@@ -39,9 +39,10 @@ from kybern.backups.restore.new_cluster import NewCluster, own_labels
 from kybern.bootstrap import cluster_file, host_files, saved_files, settings_editor
 from kybern.bootstrap.bundles import CLUSTER_FILE
 from kybern.bootstrap.cluster_file import ClusterFile, Layout
-from kybern.config import settings
+from kybern.config import legacy_defaults, settings
 from kybern.config.models import Cluster, MasterConfig
 from kybern.daemon import StartupError
+from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formats.snapshots import KeyLine
 from kybern.linux import memory_file
@@ -105,7 +106,8 @@ async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Report
         await add_later_revocations(source, backup, cluster, tell)
     original = saved_files.config_in(state.files, CLUSTER_FILE, ClusterFile)
     base = saved_files.config_in(state.files, "master.yaml", MasterConfig).cluster
-    base, withheld = _store_drill_settings(cluster, base, source, networks, tell)
+    written = legacy_defaults.file_settings(state.files["master.yaml"])
+    base, withheld = _store_drill_settings(cluster, base, written, source, networks, tell)
     endpoint = master.endpoint or original.url_of(master.address)
     members = {master.name: master.address}
     file = ClusterFile(endpoint, members, base, original.ports, restore_id=secrets.token_hex(8))
@@ -165,15 +167,19 @@ def _networks_of(address: str) -> list[IPv4Network]:
 
 
 def _store_drill_settings(
-    cluster: NewCluster, base: Cluster, source: Source, networks: list[IPv4Network], tell: Report
+    cluster: NewCluster, base: Cluster, written: Document, source: Source, networks: list[IPv4Network], tell: Report
 ) -> tuple[Cluster, dict[str, object]]:
     """Put the drill's settings, and the destination's password and credentials, into the restored state.
 
-    Returns the settings for the configuration files, and the settings that are withheld until the drill ends.
+    `written` has the settings that the saved master's file names. Returns the settings for the configuration files, and
+    the settings that are withheld until the drill ends.
     """
     text = (cluster.system(resources.CONFIG_MAPS, settings.NAME).get("data") or {}).get(settings.KEY, "")
     try:
-        drill = drill_settings.for_drill(base, settings.parse(text), source.location, networks)
+        stored = settings.parse(text)
+        if (done := migrations.key_of(migrations.ONE_SET_OF_DEFAULTS)) not in cluster.keys:
+            stored, cluster.keys[done] = legacy_defaults.migrated(written, stored), b""
+        drill = drill_settings.for_drill(base, stored, source.location, networks)
     except ValueError as error:
         raise UserError(f"the backup's settings cannot be used: {error}") from error
     for note in drill.notes:

@@ -690,8 +690,8 @@ def _default_runtime(inventory: Inventory, machines: Sequence[Machine], stored: 
     That is containerd, which needs less memory, unless it would confine pods less, or all nodes run Docker.
     """
     cluster = own_cluster(inventory, machines)
-    of_file = {"pod_confinement": "docker"} if cluster is None else cluster.settings
-    is_confined = {**of_file, **(stored or {}), **inventory.settings}.get("pod_confinement") == "docker"
+    of_file = {} if cluster is None else cluster.settings
+    is_confined = {**of_file, **(stored or {}), **inventory.settings}.get("pod_confinement", "docker") == "docker"
     configs = (m.facts.files["node.yaml"] for m in machines if m.member and "node.yaml" in m.facts.files)
     in_use = {installer.configured_runtime(config.decode(errors="replace")) for config in configs}
     return installer.CONTAINERD if is_confined and in_use != {installer.DOCKER} else ""

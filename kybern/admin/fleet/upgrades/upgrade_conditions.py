@@ -214,6 +214,11 @@ OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
     "tainted-nodes": lambda listed: _names(
         node for node in listed(ApiPath.NODES) if node.get("spec", {}).get("taints")
     ),
+    "cri-nodes": lambda listed: _names(
+        node
+        for node in listed(ApiPath.NODES)
+        if not node.get("status", {}).get("nodeInfo", {}).get("containerRuntimeVersion", "").startswith("docker")
+    ),
     "several-nodes": lambda listed: [""] if len(listed(ApiPath.NODES)) > 1 else [],
     "thousand-nodes": lambda listed: [""] if len(listed(ApiPath.NODES)) >= 1000 else [],
     "private-ports": lambda listed: _as_one(list(_private_ports(listed))),

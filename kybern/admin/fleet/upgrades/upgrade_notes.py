@@ -13,7 +13,7 @@ import base64
 import contextlib
 import re
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -23,8 +23,9 @@ from kybern.admin import manual
 from kybern.admin.fleet.access import masters
 from kybern.admin.fleet.connection.shell import HostError, Shell, on_all, resource
 from kybern.admin.fleet.planning.inventory import Inventory
-from kybern.admin.fleet.upgrades import upgrade_conditions
+from kybern.admin.fleet.upgrades import legacy_settings, upgrade_conditions
 from kybern.admin.fleet.upgrades.package import Wheel
+from kybern.config import legacy_defaults
 from kybern.formatting import count, several
 from kybern.struct import replace
 from kybern.version import may_be_older, version
@@ -123,16 +124,18 @@ def met_by_settings(settings: Mapping[str, Any]) -> Met:
         {
             "backups": destination,
             "backups-to-directory": destination.startswith("/"),
-            "backup-pause": settings.get("volume_backup_pause") == "auto",
             "cloud-provider": settings.get("cloud_provider"),
-            "max-token-ttl": settings.get("max_token_ttl"),
-            "strict-placement": settings.get("tenant_placement") == "strict",
             "public-addresses": settings.get("public_addresses", "undecided") != "undecided",
             "image-retention": "image_keep_last" in settings,
             "reboot-window": settings.get("reboots", {}).get("hours"),
             "alerts": settings.get("alerts", {}).get("secret"),
         }
     )
+
+
+def met_by_defaults(changing: Collection[str]) -> Met:
+    """Evaluate the conditions that a setting is among those that get today's default. Pure."""
+    return _of_cluster({f"new-{name}": name in changing for name in legacy_defaults.REPLACED})
 
 
 def _of_cluster(holds: Mapping[str, object]) -> Met:
@@ -163,6 +166,8 @@ async def describe_for_cluster(
     met = dict(met_by_versions(versions))
     with contextlib.suppress(HostError, ValueError):
         met |= met_by_settings(await masters.settings(master, wanted))
+    with contextlib.suppress(HostError):
+        met |= met_by_defaults(set(await legacy_settings.find_changing(master, wanted)) - wanted.settings.keys())
     with contextlib.suppress(HostError):
         lists = await masters.objects(master, wanted, upgrade_conditions.ApiPath)
         met |= upgrade_conditions.of_objects(lists.items.__getitem__)

@@ -6,8 +6,8 @@ fill the disks of nodes on which none of the tenant's pods may run.
 
 To learn where the namespace's pods may run, a probe pod is created for each node in a dry run. A node is closed if
 admission refuses the probe or sends it elsewhere. A node is doubtful if admission refuses every probe, or if it has a
-taint that no pod tolerates yet, although admission would allow one to. Doubtful nodes are closed only with the setting
-`tenant_placement=strict`.
+taint that no pod tolerates yet, although admission would allow one to. Doubtful nodes are closed too, unless the
+setting `tenant_placement` is `lenient`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from kybern import reasons
 from kybern.api import quantity, resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.pods import node_affinity
@@ -28,12 +27,9 @@ from kybern.api.types import Node, Pod, decode
 from kybern.backups.errors import BackupError
 from kybern.client.controller import Controller
 from kybern.client.interface import Client, WriteOptions
-from kybern.findings import CLUSTER, Finding, Next, Severity
-from kybern.problems import problems
 from master.controllers.backups.caches import ClusterCaches
 from master.controllers.util.volumes import Item
 
-_DAY = 86_400.0
 _ARCHIVE_PADDING = 64 << 10
 # The container of the pod with which admission is probed in a dry run. Even the strictest Pod Security Standard admits
 # it.
@@ -45,13 +41,6 @@ _PROBE = {
         "seccompProfile": {"type": "RuntimeDefault"},
     },
 }  # fmt: skip
-_LENIENT = Finding(
-    reasons.TENANT_PLACEMENT_LENIENT,
-    "A tenant's restore or import could use nodes on which none of the tenant's pods may run.",
-    Next("Keep such transfers to the nodes of their pods", "kybern config set tenant_placement=strict"),
-    CLUSTER,
-    severity=Severity.WARNING,
-)
 
 
 async def closed_nodes(
@@ -87,8 +76,6 @@ async def closed_nodes(
             (closed if isinstance(tolerant, str) else doubtful)[node.name] = reason
     if controller.context.settings.current.tenant_placement == "strict":
         return closed | {name: f"{why} (a pod that uses the claim would decide)" for name, why in doubtful.items()}
-    if any(node.ready and not node.spec.unschedulable and node.name in doubtful for node in nodes):
-        problems().report(_LENIENT, ttl=_DAY)
     return closed
 
 

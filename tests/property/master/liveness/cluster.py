@@ -12,7 +12,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from kybern.clock import LoopClock
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.timing import leader_lease_extension, timing
 from master.controllers.nodes.liveness import State
 from master.controllers.nodes.monitor import NodeMonitor
@@ -44,7 +44,7 @@ class World:
     """`violations` gets each wrong judgement. The faults are in `faults.py`."""
 
     def __init__(self, size: int, seed: int) -> None:
-        self.rng, self.clock, self.settings = Random(seed), LoopClock(), new_cluster()
+        self.rng, self.clock, self.settings = Random(seed), LoopClock(), Cluster()
         self.timing, self.extension = timing(self.settings, size), leader_lease_extension(size, 0)
         self.masters = [Master(self.new_heartbeats()) for _ in range(3)]
         # With an odd seed, every third node is a kubelet's.

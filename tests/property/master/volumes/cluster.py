@@ -15,7 +15,6 @@ from kybern.client.informer import Informers
 from kybern.client.interface import EventType
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster, VolumeBackup
-from kybern.config.new_cluster import new_cluster
 from master.controllers.backups.controller import VolumeBackupController
 from master.controllers.backups.recovery import RecoveryController
 from master.controllers.nodes.lifecycle import NodeLifecycleController
@@ -44,7 +43,7 @@ from tests.property.master.volumes.trash_promises import TrashPromises
 from tests.unit.master.controllers.backups.rig import Rig, Step
 
 _BACKUPS = VolumeBackup("/mnt/backup", schedule="never", keep_last=1, keep_daily=0, keep_weekly=0, keep_monthly=0)
-SETTINGS = new_cluster(volume_backup=_BACKUPS, volume_trash_ttl=30)
+SETTINGS = Cluster(volume_backup=_BACKUPS, volume_trash_ttl=30)
 _CONTROLLERS = (
     StatefulSetController, PersistentVolumeController, ClaimProtectionController, VolumeProtectionController,
     RecoveryController,

@@ -181,8 +181,8 @@ def test_a_drill_announces_no_address_of_the_original(network, comes_back):
         ("auto", {"public_address_of": {"n2": "203.0.113.2"}}, "auto"),
         ("never", {"public_address_of": {"n2": "none"}}, "never"),
         # These entries have kept the ports closed at the addresses of a node's interfaces.
-        ("auto", {"public_address_of": {"n2": "none"}}, "undecided"),
-        ("undecided", {"public_addresses": "auto", "public_address_of": {"n2": "10.7.0.2"}}, "undecided"),
+        ("auto", {"public_address_of": {"n2": "none"}}, "never"),
+        ("never", {"public_addresses": "auto", "public_address_of": {"n2": "10.7.0.2"}}, "never"),
     ],
 )
 def test_a_restored_cluster_has_no_stated_address_and_opens_no_port_that_one_kept_closed(in_files, stored, expected):
@@ -193,4 +193,4 @@ def test_a_restored_cluster_has_no_stated_address_and_opens_no_port_that_one_kep
     assert now.public_address_of == {}
     assert drill.withheld == {}
     assert "public_address_of is left out" in drill.notes[0]
-    assert ("public_addresses=auto" in drill.notes[-1]) == (expected == "undecided")
+    assert ("public_addresses=auto" in drill.notes[-1]) == (expected == "never")

@@ -20,7 +20,6 @@ from kybern.cli.main import run
 from kybern.config.agent_files import CLAIM, OF_MEMBERSHIP
 from kybern.config.loading import load
 from kybern.config.models import CriRuntime, MasterConfig, NodeConfig, StoreConfig, Tls
-from kybern.config.settings import for_nodes
 from kybern.pki import check_files, utc_now
 from kybern.struct import replace
 from master.usage import saving
@@ -135,7 +134,7 @@ def test_join_force_takes_options_and_the_clusters_changes(node: Site, capsys: C
 def test_another_cluster_gets_the_hosts_settings_and_nothing_of_the_old_one(node: Site) -> None:
     before, other = node.node(), node.other_cluster()
     assert node.join("node", "n1", "192.168.1.101", "--force", issuer=other) == 0
-    assert node.node() == replace(before, masters=["192.168.2.11:6444"], cluster=for_nodes(read_cluster(other).cluster))
+    assert node.node() == replace(before, masters=["192.168.2.11:6444"], cluster=read_cluster(other).cluster)
     assert list(before.data_dir.iterdir()) == []
 
 

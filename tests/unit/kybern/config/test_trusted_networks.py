@@ -32,15 +32,6 @@ def test_nodes_of_a_new_cluster_trust_only_what_init_names(
     assert settings.overlay(cluster, {"event_ttl": 60}).trusted_networks == trusted
 
 
-def test_a_node_that_joins_an_older_cluster_is_open_and_its_file_readable_by_released_daemons(tmp_path: Path) -> None:
-    file = parse(b"{endpoint: 'https://192.0.2.1:6443', members: {m1: 192.0.2.1}}", ClusterFile, tmp_path)
-    text = joined(file, tmp_path)
-    assert "trusted_networks" not in text
-    cluster = parse(text.encode(), NodeConfig, tmp_path).cluster
-    assert cluster.trusted_networks == ["0.0.0.0/0", "::/0"]
-    assert settings.overlay(cluster, {"trusted_networks": []}).trusted_networks == []
-
-
 @pytest.mark.parametrize("text", ["", "lan", "192.0.2.7", "192.0.2.7/24", "192.0.2.0/33", "fd00::%x } accept/64"])
 def test_what_is_no_range_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"trusted_networks: .* is not a range such as"):

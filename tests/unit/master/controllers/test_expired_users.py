@@ -76,8 +76,8 @@ async def test_the_user_goes_with_the_bindings():
 
 
 @virtual
-async def test_an_upgraded_cluster_removes_nobody():
-    async with ada_expires_tomorrow() as world:
+async def test_a_cluster_that_keeps_leftovers_removes_nobody():
+    async with ada_expires_tomorrow(leftover_days=36_500) as world:
         assert await exists_after(world, 100)
         assert set(ada(world)["metadata"]["annotations"]) == {accounts.EXPIRES}
 

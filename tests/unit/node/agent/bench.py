@@ -18,9 +18,8 @@ from kybern.api.types.pods import Probe
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
 from kybern.clock import LoopClock, run_virtual
+from kybern.config.models import Cluster, NodeConfig, Tls
 from kybern.config.models import FakeRuntime as FakeRuntimeConfig
-from kybern.config.models import NodeConfig, Tls
-from kybern.config.new_cluster import new_cluster
 from kybern.config.rules.thresholds import MEMORY, NODE_DISK
 from kybern.findings import Finding
 from kybern.problems import PROBLEMS, Problems
@@ -119,7 +118,7 @@ class Bench:
             kubelet_dir=data_dir / "kubelet",
             runtime=FakeRuntimeConfig(),
             network=False,
-            cluster=new_cluster(),
+            cluster=Cluster(),
             **config,
         )
         self.gate = NetworkGate()

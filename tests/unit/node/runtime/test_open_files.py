@@ -38,7 +38,7 @@ def test_only_an_inherited_soft_limit_of_1024_is_raised(
         ("docker", "1024 1073741816", ProcessLimits({"nofile": (1048576, 1048576)})),
         ("docker", "4096 1073741816", ProcessLimits({"nofile": (4096, 1048576)})),
         ("docker", "1048576 1048576", None),
-        ("undecided", "1073741816 1073741816", None),
+        ("runtime", "1073741816 1073741816", None),
     ],
 )
 def test_a_confined_container_inherits_at_most_a_million(

@@ -13,7 +13,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_V
 from kybern.api.kinds.storage import STORAGE_CLASSES
 from kybern.api.records import replication
 from kybern.api.records.record_json import encode
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.explain.kinds.replication import findings
 from kybern.findings import Ref
 from master.apiserver.bootstrap.default_classes import classes
@@ -47,7 +47,7 @@ class Site(World):
     def __init__(self, nodes=3, zones="", without="", keeper=None, **parameters):
         super().__init__()
         self._keeper = keeper
-        self.cluster, self._replicators = new_cluster(), {}
+        self.cluster, self._replicators = Cluster(), {}
         self.machines: dict[str, FakeMachine] = {}
         self.replicators: dict[str, Replicator] = {}
         kind = next(document for _, document in classes() if document["metadata"]["name"] == "replicated")

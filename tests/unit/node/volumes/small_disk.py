@@ -8,7 +8,7 @@ from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.types.base import ObjectMeta
 from kybern.clock import LoopClock
 from kybern.config.live import LiveSettings
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.config.rules import thresholds
 from kybern.formats.trash import FOLDER, Claim, Removal, entries_in
 from node.disk.owner import DiskOwner
@@ -50,7 +50,7 @@ class Disk:
 
     def keeper(self, ttl=TTL, eviction=None):
         """As after a start of the agent."""
-        settings = LiveSettings(new_cluster(volumes_dir=str(self.root), volume_trash_ttl=ttl))
+        settings = LiveSettings(Cluster(volumes_dir=str(self.root), volume_trash_ttl=ttl))
         owner = DiskOwner(thresholds.parse("", eviction or {}), self.space)
         return TrashKeeper(self.root / "node", settings, owner, self.records, LoopClock(), run_inline, self.usage)
 

@@ -52,7 +52,7 @@ def _first(runtime: str, settings: dict[str, str]) -> Facts:
         ([bare(1)], Inventory(settings={"pod_confinement": "runtime"}), []),
         ([_first("cri", _CONFINED), bare(2)], Inventory(), ["--runtime=containerd"]),
         ([_first("docker", _CONFINED), bare(2)], Inventory(), []),
-        ([_first("cri", {}), bare(2)], Inventory(), []),
+        ([_first("cri", {"pod_confinement": "runtime"}), bare(2)], Inventory(), []),
     ],
 )
 def test_a_machine_without_docker_gets_containerd_unless_the_cluster_relies_on_docker(

@@ -35,6 +35,7 @@ def met(installed: str, *settings: str, objects: Any = None) -> dict[str, Any]:
     return {
         **upgrade_notes.met_by_versions([installed]),
         **upgrade_notes.met_by_settings(to_builtins(parse_settings(settings))),
+        **upgrade_notes.met_by_defaults([]),
         **upgrade_conditions.of_objects(lambda path: (objects or {}).get(path.rpartition("/")[2], [])),
         **{name: [] for name in upgrade_conditions.OF_MACHINE},
     }
@@ -231,14 +232,15 @@ def test_a_name_that_a_tenant_has_chosen_freely_is_not_printed(name):
         "roles": [{"metadata": metadata, "rules": [rule]}],
         "rolebindings": [{"metadata": metadata, "roleRef": reference} for reference in references],
     }
-    conditions = met("0.1.0", objects=objects) | {"max-token-ttl": []}
+    conditions = met("0.1.0", objects=objects)
     assert [conditions[each] for each in ("editors", "namespace-writers", "named-deletecollection")] == [["a/NAME"]] * 3
-    assert "`edit` (a/NAME)" in sections(conditions)[0]
+    assert "(a/NAME)" in sections(conditions)[0]
 
 
 def test_all_objects_that_meet_a_condition_are_counted():
     bindings = [{"metadata": {"name": f"b{number}"}, "roleRef": {"name": "edit"}} for number in range(500)]
-    conditions = met("0.3.0", objects={"clusterrolebindings": bindings}) | {"max-token-ttl": []}
+    conditions = met("0.3.0", objects={"clusterrolebindings": bindings})
+    conditions |= {"new-tenant_placement": [""], "tainted-nodes": [""]}
     assert "(b0, b1 and 498 more)" in sections(conditions)[0]
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from kybern.admin.host.migration import migrate_defaults, with_current_defaults
 from kybern.bootstrap.bundles import encode_config, read_cluster
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, node_config
@@ -33,3 +35,14 @@ def test_migration_updates_all_files_of_a_host(tmp_path: Path) -> None:
         read_cluster(tmp_path).cluster == load(tmp_path / "node.yaml", NodeConfig).cluster == Cluster(domain="example")
     )
     assert migrate_defaults(tmp_path) == []
+
+
+@pytest.mark.parametrize(("written", "seconds"), [("30.0", 180), ("30", 30), ("45.0", 45)])
+def test_the_shutdown_grace_that_a_release_wrote_is_raised_and_a_users_stays(tmp_path, written, seconds):
+    file = ClusterFile("https://192.168.1.11:6443", {"m1": "192.168.1.11"})
+    (tmp_path / "cluster.yaml").write_bytes(encode_config(file))
+    node = encode_config(node_config(file, "n1", "192.168.1.101", Layout(tmp_path, tmp_path), NodeOptions()))
+    line = "shutdown_grace_seconds: "
+    (tmp_path / "node.yaml").write_text(node.decode().replace(f"{line}180.0", f"{line}{written}"))
+    migrate_defaults(tmp_path)
+    assert load(tmp_path / "node.yaml", NodeConfig).shutdown_grace_seconds == seconds

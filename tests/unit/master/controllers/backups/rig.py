@@ -28,8 +28,7 @@ from kybern.backups.repository import TURNS
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.config.live import LiveSettings
-from kybern.config.models import VolumeBackup
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster, VolumeBackup
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.apiserver.bootstrap.default_classes import classes
 from master.controllers.backups.controller import VolumeBackupController
@@ -143,8 +142,8 @@ class Master:
 class Rig(World):
     def __init__(self):
         super().__init__()
-        self.cluster = new_cluster()
-        self.settings = LiveSettings(new_cluster(volume_backup=VolumeBackup("/mnt/backup", schedule="never")))
+        self.cluster = Cluster()
+        self.settings = LiveSettings(Cluster(volume_backup=VolumeBackup("/mnt/backup", schedule="never")))
         # By node and path: identity and content.
         self.disks: dict[str, dict[str, tuple[str, str]]] = defaultdict(dict)
         # The paths that are not confirmed, and the contents that nodes have set aside.

@@ -7,11 +7,8 @@ import msgspec
 
 from kybern.api.records.backups import volume_backups
 from kybern.backups import marks
-from kybern.bootstrap.cluster_file import parse_settings
 from kybern.clock import run_virtual
-from kybern.config.loading import dump
 from kybern.config.models import Cluster
-from kybern.config.settings import for_nodes
 from kybern.explain.cluster_state import AnyObject
 from kybern.explain.kinds import backups
 from tests.unit.master.controllers.backups.rig import CLAIM, Rig, Step
@@ -45,21 +42,15 @@ def findings(rig):
     return {finding.reason: finding.next.command for finding in found}
 
 
-def test_only_a_new_cluster_pauses_by_default():
-    assert parse_settings(["volume_backup.destination=/b/c"]).volume_backup_pause == "auto"
-    assert parse_settings([], Cluster()).volume_backup_pause == "never"
-    assert "volume_backup_pause" not in dump(for_nodes(parse_settings([]))), "released agents refuse unknown fields"
-
-
 @on_virtual_time
-async def test_an_upgraded_cluster_marks_a_torn_backup_and_names_the_command_that_switches_the_pause_on():
+async def test_a_cluster_without_pauses_marks_a_torn_backup_and_names_the_command_that_switches_the_pause_on():
     async with Rig().database() as rig:
         rig.busy = True
         configure(rig, pause="never")
         result = await rig.run("backup")
         assert result.warnings[0].startswith("not consistent")
         command = "kybern config set volume_backup_pause=auto"
-        assert findings(rig) == {"BackupPauseOff": command, "BackupNotConsistent": command}
+        assert findings(rig) == {"BackupNotConsistent": command}
         assert "not consistent" in (await rig.run("restore", overwrite=True)).warnings[0]
         configure(rig, pause="auto")
         assert findings(rig) == {"BackupNotConsistent": f"kybern backup volume run {CLAIM}"}

@@ -50,7 +50,7 @@ def host(number: int, *endpoints: str, nat: str = "", has: str = "", ready: bool
     ("nodes", "stored", "expected"),
     [
         ([host(1, A, B), host(2, internal=C)], AUTO, {"n1": [A, B], "n2": [C]}),
-        ([host(1, A), host(2, internal=C)], {}, {}),
+        ([host(1, A), host(2, internal=C)], {"public_addresses": "never"}, {}),
         ([host(1, A)], {"public_addresses": "never", "public_address_of": {"n1": B}}, {"n1": [B]}),
         # Neither the router's address nor the one that it hides is the node's.
         ([host(1, nat=A), host(2, nat=A, internal=B)], AUTO, {}),
@@ -80,7 +80,7 @@ def test_a_stated_address_must_be_usable(stated: dict[str, str]) -> None:
 async def upgraded() -> AsyncIterator[tuple[World, LiveSettings]]:
     """A node with two networks and one with a private address, and a load balancer that asks for sshd's port too."""
     world = World()
-    world.cluster = Cluster()
+    world.cluster = Cluster(public_addresses="never")
     PROBLEMS.set(Problems(world.clock.monotonic))
     for number, endpoints in ((1, [A]), (2, [])):
         labels = {SERVING: "true", PORT_LABELS["HTTP"]: "80", PORT_LABELS["HTTPS"]: "443"}
@@ -112,13 +112,9 @@ def test_an_upgrade_opens_nothing_and_names_what_would_open() -> None:
     async def main() -> None:
         async with upgraded() as (world, live):
             assert (addresses(world, "web"), external(world)) == (["10.0.0.1", "10.0.0.2"], [])
-            [cause] = causes()
-            assert cause.endswith(f"({A}): 8001/TCP of default/web.")
             paths = {"/api/v1/nodes": resources.NODES, "/api/v1/services": resources.SERVICES}
             noted = OF_OBJECTS["private-ports"](lambda path: world.client.all(paths[path]))
             assert noted == ["8001/TCP of default/web"]
-            await configure(live, public_addresses="never")
-            assert (addresses(world, "web"), causes()) == (["10.0.0.1", "10.0.0.2"], [])
             await configure(live, public_addresses="auto")
             assert (addresses(world, "web"), external(world), causes()) == ([A, "10.0.0.1", "10.0.0.2"], [A], [])
 

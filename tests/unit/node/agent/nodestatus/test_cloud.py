@@ -5,14 +5,14 @@ import asyncio
 from kybern.api import resources
 from kybern.api.helpers.cloud import PROVIDED_NODE_IP
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
-from kybern.config.new_cluster import new_cluster
+from kybern.config.models import Cluster
 from kybern.struct import replace
 from tests.unit.node.agent.bench import scenario
 
 
 def test_a_new_node_waits_for_the_cloud_with_its_address(tmp_path):
     async def steps(node):
-        node.config = replace(node.config, cluster=new_cluster(cloud_provider="external"))
+        node.config = replace(node.config, cluster=Cluster(cloud_provider="external"))
         await node.start().ready()
         stored = node.client.read(resources.NODES, "n1")
         assert stored["spec"]["taints"] == [{"key": CLOUD_UNINITIALIZED, "value": "true", "effect": "NoSchedule"}]

@@ -6,6 +6,23 @@
 before-0.7:
   when: before-0.7
   notes:
+  - id: tenants-get-baseline
+    if: applications that need the node's files, ports or privileges, or publish on 127.0.0.1, in a namespace in which somebody
+      has a role that starts pods
+    do: run `kubectl label namespace NAME pod-security.kubernetes.io/enforce=privileged`
+    else: the namespace gets [the level `baseline`](../security.md#what-a-pod-may-do). Its pods keep running, but such pods
+      are not replaced, and its ports on 127.0.0.1 close
+    check: [tenants-without-level]
+  - id: edit-everywhere-is-refused
+    if: a script that gives a user `edit` or `admin` in all namespaces, or in `kube-system`
+    do: name the namespaces, or give `cluster-admin`, which that amounts to
+    else: '`kybern user` refuses. Existing users keep their roles'
+    ask: []
+  - id: builds-belong-to-their-namespace
+    if: a user who deploys an image `localhost/NAMESPACE/...` into another namespace, and may not create pods in the first
+    do: push the image under a name without `localhost/`
+    else: the workload [is refused](../images.md#who-may-push) once its image changes
+    ask: [compose, editors]
   - id: trusted-networks-are-listed
     if: machines outside the cluster that reach pods or cluster IPs by a route to a node, or use a node as their router
     do: name their networks, as in `kybern config set trusted_networks=192.168.1.0/24`

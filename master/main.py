@@ -40,6 +40,7 @@ from master.alerts.switch import SERVICE_NAME as ALERTS_SERVICE
 from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.bootstrap.front_proxy import ClusterAuthenticationTrustController
 from master.apiserver.bootstrap.master_leases import MasterLease
+from master.apiserver.bootstrap.tenant_levels import label_namespaces
 from master.apiserver.grpc.server import grpc_server
 from master.apiserver.local_client import LocalClient
 from master.assembly import Api, after, until_stopped
@@ -190,6 +191,7 @@ async def _with_api_server(
         MasterLease(store, config.name, config.rest_address).run(),
         follow_members(store, joining.acquaint),
         after(migrations.checked.wait, bootstrap.run()),
+        after(server.synced, label_namespaces(own, server.lookup, server.authorizer.roles)),
         ClusterAuthenticationTrustController(own, config.client_tls, server.lookup).run(),
         joining.run(),
         supervise("replacing the revoked admin.kubeconfig", replace_admin),

@@ -105,6 +105,10 @@ class Api:
         """The URL that is asked first: that of the last server which has answered."""
         return self._failover.known.current
 
+    def with_warnings_to(self, on_warning: Callable[[str], None]) -> Self:
+        """A new client for the same server and user, which calls `on_warning` with each warning of the API."""
+        return type(self)(replace(self._access, on_warning=on_warning))
+
     async def __aenter__(self) -> Self:
         # With the default limit, the 101st stream that is followed would get no connection.
         self._session = _new_session(connector=aiohttp.TCPConnector(limit=0))

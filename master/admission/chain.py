@@ -24,6 +24,7 @@ from master.admission.plugins.limit_ranger import LimitRanger, LimitRangerDefaul
 from master.admission.plugins.made_by import LedgerAdmission, MadeByStamps
 from master.admission.plugins.mountable_secrets import MountableSecrets
 from master.admission.plugins.namespace_grants import NamespaceGrants
+from master.admission.plugins.namespace_images import NamespaceImages
 from master.admission.plugins.namespace_lifecycle import NamespaceLifecycle
 from master.admission.plugins.network_policies import PoliciesForTheProxy
 from master.admission.plugins.node_claims import NodeClaims
@@ -161,7 +162,8 @@ def default_chain(
         [
             RbacEscalationCheck(authorizer),
             PodCertificates(lookup, authorizer),
-            PodSecurity(lookup),
+            PodSecurity(lookup, authorizer.roles),
+            NamespaceImages(lookup, authorizer),
             MountableSecrets(lookup),
             DeviceAdminAccess(lookup),
             CopiedWorkloads(lookup),

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 import msgspec
 
 from kybern.api.kinds import rbac
+from kybern.api.records.users.tenants import is_tenant
 from kybern.api.types.base import decode
 from kybern.api.types.rbac import BindingSubject, PolicyRule, Role, RoleBinding
 from kybern.process import memory
@@ -124,6 +125,14 @@ class RbacAuthorizer:
     def role(self, namespace: str, name: str) -> Sequence[PolicyRule] | None:
         """The rules of a Role, or of a ClusterRole when the namespace is empty; None when there is none."""
         return self._roles.get((namespace, name))
+
+    def has_tenants(self, namespace: str) -> bool:
+        """Whether a RoleBinding of a namespace lets somebody start pods who may be no administrator."""
+        return any(
+            is_tenant(subject.partition(" ")[2], binding.role, self._roles.get(binding.role, ()))
+            for subject, bound in self._bindings.get(namespace, {}).items()
+            for binding in bound.values()
+        )
 
     def _bindings_of(self, user: User, namespace: str) -> Iterator[_Binding]:
         subjects = subjects_of(user)

@@ -24,6 +24,9 @@ log = logging.getLogger(__name__)
 # A check writes this many marks and removes this many images, so that a large catalog does not flood the store.
 BATCH = 200
 
+# Returns those of some images that an object names without running them.
+FindMentioned = Callable[[Sequence[Tag]], Awaitable[set[Tag]]]
+
 
 class ImageRetention:
     """Methods raise StatusError when the store fails, or when a workload may have been overlooked."""
@@ -32,12 +35,14 @@ class ImageRetention:
         self,
         catalog: Catalog,
         find_uses: FindUses,
+        find_mentioned: FindMentioned,
         settings: LiveSettings,
         clock: Clock,
         may_purge: Callable[[], Awaitable[bool]],
     ) -> None:
         self._catalog = catalog
         self._find_uses = find_uses
+        self._find_mentioned = find_mentioned
         self._settings = settings
         self._clock = clock
         self._may_purge = may_purge
@@ -47,7 +52,9 @@ class ImageRetention:
 
     async def unused(self, tags: Sequence[Tag]) -> list[Tag]:
         """The images that nothing names, apart from the newest of each repository."""
-        return expiry.unneeded(tags, await self._uses(tags), keep_last=1)
+        unneeded = expiry.unneeded(tags, await self._uses(tags), keep_last=1)
+        mentioned = await self._find_mentioned(unneeded)
+        return [tag for tag in unneeded if tag not in mentioned]
 
     async def running(self) -> set[Tag]:
         """The tagged images that a workload runs."""
@@ -85,8 +92,13 @@ class ImageRetention:
         uses, backups = await self._uses(tags), await self._catalog.backups()
         if backups is None and self._settings.current.volume_backup.destination:
             return [_waiting_for_backup()]
-        for tag in expired()[:BATCH]:
-            if await self._catalog.expire(tag):
+        due = expired()[:BATCH]
+        mentioned = await self._find_mentioned(due)
+        for tag in due:
+            if tag in mentioned:
+                # Its time begins again, so that the search is not repeated at every check.
+                await self._catalog.mark(tag, None)
+            elif await self._catalog.expire(tag):
                 log.info("removed the pushed image %s, which nothing needs any more", tag.name)
         return []
 

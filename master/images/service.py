@@ -70,6 +70,7 @@ class ImageService(images_pb2_grpc.ImagesServicer):
         from master.controllers.backups.agents import over_grpc  # noqa: PLC0415
         from master.controllers.backups.gate import PurgeGate  # noqa: PLC0415
         from master.images.catalog import Catalog  # noqa: PLC0415
+        from master.images.mentions import mentioned  # noqa: PLC0415
         from master.images.placement import Agent, agents_of  # noqa: PLC0415
         from master.images.replicas import Replicas  # noqa: PLC0415
         from master.images.store import ImageStore  # noqa: PLC0415
@@ -84,8 +85,8 @@ class ImageService(images_pb2_grpc.ImagesServicer):
 
         gate = PurgeGate(self._settings, self._clock, over_grpc(self._dialer), self._lookup.revision, nodes)
         replicas = Replicas(BlobClient(self._dialer), agents)
-        uses = partial(uses_of, self._lookup)
-        return ImageStore(Catalog(self._store), replicas, uses, self._settings, self._clock, gate.is_open)
+        uses, mentions = partial(uses_of, self._lookup), partial(mentioned, self._lookup)
+        return ImageStore(Catalog(self._store), replicas, uses, mentions, self._settings, self._clock, gate.is_open)
 
     def serve(self, server: RpcServer) -> None:
         """Add the service to a server that has not started."""

@@ -27,7 +27,7 @@ from master.images.expiry import Tag
 from master.images.pinned import FindUses, PinnedImages
 from master.images.placement import Agent, Survey
 from master.images.replicas import Replicas, check_available
-from master.images.retention import ImageRetention
+from master.images.retention import FindMentioned, ImageRetention
 
 log = logging.getLogger(__name__)
 
@@ -69,6 +69,7 @@ class ImageStore:
         catalog: Catalog,
         replicas: Replicas,
         find_uses: FindUses,
+        find_mentioned: FindMentioned,
         settings: LiveSettings,
         clock: Clock,
         may_purge: Callable[[], Awaitable[bool]],
@@ -78,7 +79,7 @@ class ImageStore:
         self.catalog = catalog
         self.replicas = replicas
         self._pinned = PinnedImages(catalog, find_uses, clock)
-        self.retention = ImageRetention(catalog, find_uses, settings, clock, may_purge)
+        self.retention = ImageRetention(catalog, find_uses, find_mentioned, settings, clock, may_purge)
         self._clock = clock
         self._repaired: _Repaired | None = None
         self._tags: list[Tag] = []

@@ -18,7 +18,7 @@ from kybern.images.references import Reference
 from master.storage.lookup import Lookup
 
 # Old ReplicaSets and ControllerRevisions count, so that `kubectl rollout undo` works.
-_WORKLOADS = (
+WORKLOADS = (
     apps.DEPLOYMENTS, apps.STATEFUL_SETS, apps.DAEMON_SETS, batch.CRON_JOBS, batch.JOBS,
     apps.REPLICA_SETS, REPLICATION_CONTROLLERS, apps.CONTROLLER_REVISIONS, PODS,
 )  # fmt: skip
@@ -26,6 +26,8 @@ _WORKLOADS = (
 # escaped, so manifests in annotations do not match.
 _IMAGE = re.compile(rb'"(?:image|reference|%s[0-9]{1,3})": ?"([^"\\]{1,1024})"' % re.escape(PREVIOUS_IMAGE).encode())
 _BATCH = 500
+# How the names begin of the Secrets and ConfigMaps in which Compose keeps its records.
+RECORDS_PREFIX = "compose."
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,9 +53,9 @@ async def uses_of(lookup: Lookup, needles: frozenset[str]) -> list[Use]:
     await lookup.catch_up()
     wanted = re.compile("|".join(map(re.escape, needles)).encode())
     uses = []
-    for resource in (*_WORKLOADS, SECRETS):
+    for resource in (*WORKLOADS, SECRETS):
         # After `kybern compose down`, only a project's history names its images. One that is unreadable needs none.
-        histories = (entry for entry in lookup.all(SECRETS) if entry.name.startswith("compose."))
+        histories = (entry for entry in lookup.all(SECRETS) if entry.name.startswith(RECORDS_PREFIX))
         for number, entry in enumerate(list(histories if resource is SECRETS else lookup.complete(resource)), 1):
             if number % _BATCH == 0:
                 await asyncio.sleep(0)

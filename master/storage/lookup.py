@@ -69,6 +69,10 @@ class Lookup:
         self._cacher.of(resource).check(namespace)
         return self.all(resource, namespace)
 
+    def custom_resources(self) -> list[Resource]:
+        """The resources that CustomResourceDefinitions define, each in one version."""
+        return [cache.resource for cache in self._cacher.caches if cache.resource.defined_by]
+
     def labelled(self, resource: Resource, namespace: str, labels: Selector) -> Iterable[Entry]:
         """Those objects of a namespace that may have some labels, going by the index; the caller checks each."""
         return self._cacher.of(resource).candidates(Selection(resource, namespace, labels))

@@ -40,6 +40,11 @@ def id_if_renamed(image: Image) -> str:
     return image.id if any(f".{INTERNAL_DOMAIN}/" in tag for tag in image.tags) else ""
 
 
+def is_of_a_namespace(image: Image) -> bool:
+    """Whether the node has an image only as a pushed one of the form `localhost/...`, as Compose's builds are."""
+    return bool(image.tags) and all(f".{INTERNAL_DOMAIN}/localhost/" in tag for tag in image.tags)
+
+
 def is_relayed(name: str) -> bool:
     """Whether it is a name from the middle of a pull."""
     return name.startswith("127.0.0.1:") and f"/{RELAYED}" in name

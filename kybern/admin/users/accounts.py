@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from kybern.admin.users import tokens
+from kybern.admin.users import confinement, tokens
 from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.records.users.accounts import (
@@ -44,8 +44,6 @@ from kybern.errors import UserError
 # The annotation with the default namespace of a user's kubeconfigs. It cannot be derived from the role bindings, since
 # any tenant may add one for the user.
 DEFAULT_NAMESPACE = "kybern.io/default-namespace"
-_POD_SECURITY = "pod-security.kubernetes.io/enforce"
-_ROLES_THAT_RUN_PODS = ("edit", "admin", "cluster-admin")
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +84,7 @@ async def add(
     """Create a user with a role in these namespaces, or in all if there are none. Returns its credential, and warnings.
 
     Raises:
-        UserError: when the user exists, or the role or a namespace does not.
+        UserError: when the user exists, the role or a namespace does not, or the role would give more than it says.
     """
     role_namespaces = await _namespaces_for_role(api, role, namespaces)
     if (existing := await find(api, SERVICE_ACCOUNTS, name)) is not None:
@@ -95,6 +93,7 @@ async def add(
         else:
             remedy = f"if adding that user was interrupted, run `kybern user remove {name}` first"
         raise UserError(f"there is a user {name} already", remedy)
+    warnings = await confinement.confine(api, name, role, role_namespaces)
     with ignoring(Reason.ALREADY_EXISTS):
         await api.create(NAMESPACES, {"metadata": {"name": USERS_NAMESPACE}})
     annotations = {DEFAULT_NAMESPACE: namespaces[0]} if namespaces else {}
@@ -110,18 +109,19 @@ async def add(
         with contextlib.suppress(StatusError):
             await remove(api, name)
         raise
-    return credential, warnings_about(name, role, role_namespaces)
+    return credential, warnings
 
 
 async def set_role(api: ObjectsClient, name: str, role: str, namespaces: Sequence[str]) -> list[str]:
     """Replace the role that `add` gave to a user, whose credentials stay valid. Returns warnings.
 
     Raises:
-        UserError: when the user, the role or a namespace does not exist.
+        UserError: when the user, the role or a namespace does not exist, or the role would give more than it says.
     """
     role_namespaces = await _namespaces_for_role(api, role, namespaces)
     if await find(api, SERVICE_ACCOUNTS, name) is None:
         raise _no_such_user(name)
+    warnings = await confinement.confine(api, name, role, role_namespaces)
     rights, new_scopes = await rights_of(api, name), [each.name for each in role_namespaces] or [""]
     old_roles = {right.namespace: right.role for right in rights if right.binding == binding_name(name)}
     for namespace in new_scopes:
@@ -133,7 +133,7 @@ async def set_role(api: ObjectsClient, name: str, role: str, namespaces: Sequenc
     await api.patch(SERVICE_ACCOUNTS, name, {"metadata": {"annotations": annotations}}, USERS_NAMESPACE)
     others = [right for right in rights if right.binding != binding_name(name)]
     kept = [f"The binding {right.binding} stays, and gives {name} {right}." for right in others]
-    return [*kept, *warnings_about(name, role, role_namespaces)]
+    return [*kept, *warnings]
 
 
 async def _rebind(api: ObjectsClient, name: str, namespace: str, before: str | None, role: str) -> None:
@@ -159,19 +159,6 @@ async def _namespaces_for_role(api: ObjectsClient, role: str, namespaces: Sequen
             raise UserError(f"--namespace {namespace}: there is no such namespace", "create it first")
         objects.append(stored)
     return objects
-
-
-def warnings_about(name: str, role: str, namespaces: Sequence[Object]) -> list[str]:
-    """Return warnings about the namespaces in which a role lets the user take over a node or the cluster. Pure."""
-    if role not in _ROLES_THAT_RUN_PODS or (role == "cluster-admin" and not namespaces):
-        return []
-    if not namespaces or any(namespace.name in ("kube-system", USERS_NAMESPACE) for namespace in namespaces):
-        return [f"With {role} in kube-system or {USERS_NAMESPACE}, {name} can become an administrator."]
-    return [
-        f"The namespace {namespace.name} has no Pod Security level, so {name}'s pods can take over a node."
-        for namespace in namespaces
-        if namespace.metadata.labels.get(_POD_SECURITY) not in ("baseline", "restricted")
-    ]
 
 
 async def issue(api: ObjectsClient, name: str, lifetime: timedelta) -> Credential:

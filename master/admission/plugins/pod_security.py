@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
 
@@ -13,10 +13,14 @@ from kybern.api.field_errors import Causes, invalid
 from kybern.api.helpers.pods import apparmor, pod_security
 from kybern.api.kinds import apps, batch
 from kybern.api.kinds.core import workloads
+from kybern.api.records.compose.docker_network import LOCALHOST, asks_for
 from kybern.api.resources import Resource
+from kybern.api.types import Object, decode
 from master import audit_annotations
 from master.admission.attributes import AdmissionRequest
 from master.admission.plugins.pod_security_standards import LATEST, LEVELS, Json, containers_of, violations
+from master.auth.rbac import RbacAuthorizer
+from master.storage.entry import Entry
 from master.storage.lookup import Lookup
 
 _LABEL = pod_security.LABEL_PREFIX
@@ -26,7 +30,7 @@ _VERSION = re.compile(r"latest|v1\.(0|[1-9][0-9]*)")
 _MAX_PODS_CHECKED = 3000
 _MAX_PODS_NAMED = 10
 # Where each kind has its pod template. Workloads only cause warnings; it is their pods that are rejected.
-_TEMPLATES: Mapping[Resource, tuple[str, ...]] = {
+TEMPLATES: Mapping[Resource, tuple[str, ...]] = {
     resources.PODS: (),
     workloads.POD_TEMPLATES: ("template",),
     batch.CRON_JOBS: ("spec", "jobTemplate", "spec", "template"),
@@ -66,11 +70,25 @@ def policy_of(labels: Mapping[str, str], mode: str) -> Policy:
     return Policy(level, version if _VERSION.fullmatch(version) else "latest")
 
 
+def template_in(resource: Resource, document: Json) -> Json:
+    """The pod template of an object of one of `TEMPLATES`. That of a pod is the pod itself."""
+    for key in TEMPLATES[resource]:
+        document = document.get(key) or {}
+    return document
+
+
+def lacks_level(namespace: Entry, roles: RbacAuthorizer) -> bool:
+    """Whether a namespace has tenants and no level. The add-ons in kube-system need privileges, so it never counts."""
+    is_open = pod_security.ENFORCE not in namespace.labels and namespace.name != "kube-system"
+    return is_open and roles.has_tenants(namespace.name)
+
+
 class PodSecurity:
     """Refuses pods that break their namespace's level, or warns of them."""
 
-    def __init__(self, lookup: Lookup) -> None:
+    def __init__(self, lookup: Lookup, roles: RbacAuthorizer) -> None:
         self._lookup = lookup
+        self._roles = roles
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Check pods, the pod templates of workloads, and the labels of namespaces."""
@@ -82,18 +100,19 @@ class PodSecurity:
             # A pod that predates the level must still accept new labels and the removal of its finalizers.
             if request.old is None or _significant(request.document) != _significant(request.old):
                 await self._check_pod(request, request.document)
-        elif not request.subresource and (path := _TEMPLATES.get(request.resource)) is not None:
-            template = request.document
-            for key in path:
-                template = template.get(key) or {}
-            await self._check_pod(request, template)
+        elif not request.subresource and request.resource in TEMPLATES:
+            await self._check_pod(request, template_in(request.resource, request.document))
 
     async def _check_pod(self, request: AdmissionRequest, pod: Json) -> None:
         # A namespace that is too new for the cache must not pass for one without labels.
         namespace = await self._lookup.get(resources.NAMESPACES, "", request.namespace)
         if namespace is None:
             raise errors.not_found("namespaces", "", request.namespace)
-        enforce, warn, audit = (policy_of(namespace.labels, mode) for mode in _MODES)
+        labels = namespace.labels
+        if lacks_level(namespace, self._roles):
+            # A tenant could be faster than the master that writes this label.
+            labels = {**labels, pod_security.ENFORCE: pod_security.FOR_TENANTS}
+        enforce, warn, audit = (policy_of(labels, mode) for mode in _MODES)
         if text := audit.complaint(pod):
             audit_annotations.add(f"{_LABEL}audit-violations", f"would violate {text}")
         enforced = enforce.complaint(pod)
@@ -114,9 +133,9 @@ class PodSecurity:
         if policy.level == "privileged" or policy == policy_of(before, "enforce"):
             return
         lines: list[str] = []
-        for pod in list(islice(self._lookup.all(resources.PODS, request.name), _MAX_PODS_CHECKED)):
-            if broken := policy.violations(pod.document()):
-                lines.append(f"{pod.name}: {', '.join(broken)}")
+        for name, broken in islice(self._violations(request.name, policy), _MAX_PODS_CHECKED):
+            if broken:
+                lines.append(f"{name}: {', '.join(broken)}")
             if len(lines) == _MAX_PODS_NAMED:
                 break
             # The namespace's users decide how large its pods are.
@@ -124,6 +143,14 @@ class PodSecurity:
         if lines:
             subject = f'existing pods in namespace "{request.name}"'
             request.warnings += [f'{subject} violate the new PodSecurity enforce level "{policy}"', *lines]
+
+    def _violations(self, namespace: str, policy: Policy) -> Iterator[tuple[str, list[str]]]:
+        """What a level forbids of each pod, of the next pod of each CronJob, and of each Service."""
+        for resource, prefix in ((resources.PODS, ""), (batch.CRON_JOBS, "cronjob/")):
+            for entry in list(self._lookup.all(resource, namespace)):
+                yield prefix + entry.name, policy.violations(template_in(resource, entry.document()))
+        for entry in list(self._lookup.all(resources.SERVICES, namespace)):
+            yield f"service/{entry.name}", ["ports on localhost"] * asks_for(decode(entry.raw, Object), LOCALHOST)
 
 
 def _label_errors(labels: Mapping[str, str]) -> Causes:

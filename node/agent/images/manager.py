@@ -243,6 +243,9 @@ class ImageManager:
             return kept
 
     async def _may_use(self, pod: Pod, image: Image, reference: Reference) -> bool:
+        # Admission knows the owner of such an image only by its name, so a tenant may not ask for it by its id.
+        if names.is_of_a_namespace(image) and await self._confined(pod.namespace) is not False:
+            return False
         if not self._verify:
             return True
         await self._records.load()

@@ -103,7 +103,7 @@ class Refusing:
 
     async def create(self, *arguments, **options):
         if self.refuses:
-            raise StatusError(500, Reason.INTERNAL_ERROR, "failed calling webhook")
+            raise StatusError(403, Reason.FORBIDDEN, "the webhook denied the request")
         return await self._client.create(*arguments, **options)
 
 

@@ -115,7 +115,7 @@ def pushed_image(replicate: Callable[[Fault], AsyncMock]) -> Callable[[Fault], C
         catalog = ANY(all=AsyncMock(return_value=([image], [])), version=AsyncMock())
         survey = AsyncMock(return_value=placement.Survey())
         replicas = ANY(survey=survey, versions=AsyncMock(), replicate=replicate(fault))
-        images = store.ImageStore(catalog, replicas, ANY(), ANY(), LoopClock(), AsyncMock())
+        images = store.ImageStore(catalog, replicas, ANY(), ANY(), ANY(), LoopClock(), AsyncMock())
         images.retention = ANY(check=AsyncMock(), findings=[])
         async for _ in every(10):
             await images.maintain()

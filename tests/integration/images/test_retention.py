@@ -1,12 +1,16 @@
 """Old builds expire, and what a workload, a rollback or a backup needs stays."""
 
 import asyncio
+import base64
+import gzip
 from datetime import timedelta
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from kybern import reasons
+from kybern.api import resources
+from kybern.api.kinds.apiextensions import CUSTOM_RESOURCE_DEFINITIONS
 from kybern.api.kinds.apps import REPLICA_SETS
 from kybern.api.records.backups.volume_backups import Backup
 from kybern.api.resources import DEPLOYMENTS
@@ -20,6 +24,7 @@ from master.images.expiry import BackupNeeds, Tag, backup_tag
 from master.images.pinned import CHECK_INTERVAL
 from node.images import blob_store
 from tests.image_archives import saved
+from tests.waiting import eventually_async
 
 DAY = 86_400.0
 TTL = Cluster().image_ttl
@@ -302,3 +307,35 @@ async def test_layers_that_wait_for_their_removal_cause_no_rounds_until_then(bui
 async def test_a_catalog_near_its_limit_is_reported(builds, monkeypatch):
     monkeypatch.setattr("master.images.store.MAX_IMAGES", 4)
     assert set(await reported(builds)) == {reasons.IMAGE_CATALOG_FILLING}
+
+
+async def test_what_a_variable_a_secret_or_a_helm_release_names_stays_until_that_goes(builds):
+    def encoded(data):
+        return base64.b64encode(data).decode()
+
+    release = encoded(base64.b64encode(gzip.compress(b'{"manifest": "image: \\"app:2\\"\\n"}')))
+    helm = {"metadata": {"name": "helm"}, "type": "helm.sh/release.v1", "data": {"release": release}}
+    await builds.client.create(resources.SECRETS, helm, "default")
+    variables = {"metadata": {"name": "env"}, "data": {"IMAGE": encoded(b"app:1"), "OTHER": encoded(b"app:30")}}
+    await builds.client.create(resources.SECRETS, variables, "default")
+    assert await left_after(builds, 30 * DAY) == ["app:1", "app:2", "app:4"]
+    await builds.client.delete(resources.SECRETS, "helm", "default")
+    assert await left_after(builds, 30 * DAY) == ["app:1", "app:4"]
+
+
+async def test_what_a_custom_resource_names_stays(builds):
+    version = {"name": "v1", "served": True, "storage": True}
+    version["schema"] = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    names = {"plural": "apps", "kind": "App"}
+    spec = {"group": "example.org", "scope": "Namespaced", "names": names, "versions": [version]}
+    definition = {"metadata": {"name": "apps.example.org"}, "spec": spec}
+    await builds.client.create(CUSTOM_RESOURCE_DEFINITIONS, definition)
+    established = [{"type": kind, "status": "True"} for kind in ("NamesAccepted", "Established")]
+    status = {
+        "status": {"acceptedNames": names | {"singular": "app", "listKind": "AppList"}, "conditions": established}
+    }
+    await builds.client.patch(CUSTOM_RESOURCE_DEFINITIONS, "apps.example.org", status, subresource="status")
+    (resource,) = await eventually_async(builds.server.lookup.custom_resources)
+    document = {"apiVersion": "example.org/v1", "kind": "App", "metadata": {"name": "a"}, "spec": {"runs": "app:3"}}
+    await builds.client.create(resource, document, "default")
+    assert await left_after(builds, 30 * DAY) == ["app:3", "app:4"]

@@ -56,7 +56,8 @@ async def store_chosen(master: Shell, wanted: Inventory, report: Report) -> None
         HostError: when the master does not answer, or refuses them.
     """
     assignments = dict(zip(wanted.settings, wanted.assignments(), strict=True))
-    if assignments.keys() & legacy_defaults.REPLACED.keys():
-        if chosen := [assignments[name] for name in await find_changing(master, wanted) if name in assignments]:
-            command = ["kybern", "config", "set", *masters.access_options(master, wanted), *chosen]
-            await master.change(shlex.join(command), report)
+    if assignments.keys().isdisjoint(legacy_defaults.REPLACED):
+        return
+    if chosen := [assignments[name] for name in await find_changing(master, wanted) if name in assignments]:
+        command = ["kybern", "config", "set", *masters.access_options(master, wanted), *chosen]
+        await master.change(shlex.join(command), report)

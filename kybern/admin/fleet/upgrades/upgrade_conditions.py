@@ -17,6 +17,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import StrEnum
 from typing import Any
 
+import msgspec
+
+from kybern.api.helpers.pods.pod_security import ENFORCE
+from kybern.api.records.users.tenants import is_tenant, name_of
+from kybern.api.types.rbac import Role, RoleBinding
 from kybern.api.wellknown import COMPOSE_COPY_PREFIX, LABEL_COMPOSE_PROJECT
 from kybern.claims.users import claims_of
 from kybern.formatting import argument
@@ -38,6 +43,7 @@ _MAX_EXAMPLES = 100
 class ApiPath(StrEnum):
     """The API paths whose objects the conditions read."""
 
+    NAMESPACES = "/api/v1/namespaces"
     NODES = "/api/v1/nodes"
     PODS = "/api/v1/pods"
     SERVICES = "/api/v1/services"
@@ -138,6 +144,20 @@ def _namespace_writers(listed: Lister) -> Iterator[Any]:
             yield binding
 
 
+def _tenants_without_level(listed: Lister) -> list[str]:
+    """Return the namespaces that the masters will give a Pod Security level."""
+    roles = (*listed(ApiPath.ROLES), *listed(ApiPath.CLUSTER_ROLES))
+    rules = {_key(role): msgspec.convert(role, Role).rules for role in roles}
+    with_tenants = set()
+    for binding in (msgspec.convert(each, RoleBinding) for each in listed(ApiPath.ROLE_BINDINGS)):
+        role = (binding.namespace if binding.role_ref.kind == "Role" else "", binding.role_ref.name)
+        granted = rules.get("/".join(filter(None, role)), ())
+        if any(is_tenant(name_of(subject, binding.namespace), role, granted) for subject in binding.subjects):
+            with_tenants.add(binding.namespace)
+    unlabelled = (each for each in listed(ApiPath.NAMESPACES) if ENFORCE not in (each["metadata"].get("labels") or {}))
+    return _names(each for each in unlabelled if _key(each) in with_tenants - {"kube-system"})
+
+
 def _tagged_builds(listed: Lister) -> list[str]:
     """Return the repositories of pushed images that have several tags."""
     tags = Counter(image["name"].rpartition(":")[0] for image in listed(ApiPath.IMAGES))
@@ -209,6 +229,7 @@ OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
         for binding in (*listed(ApiPath.ROLE_BINDINGS), *listed(ApiPath.CLUSTER_ROLE_BINDINGS))
         if binding["roleRef"]["name"] in ("edit", "admin")
     ),
+    "tenants-without-level": lambda listed: _as_one(_tenants_without_level(listed)),
     "tagged-builds": _tagged_builds,
     "quotas": lambda listed: _names(listed(ApiPath.QUOTAS)),
     "tainted-nodes": lambda listed: _names(

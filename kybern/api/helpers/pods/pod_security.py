@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 LABEL_PREFIX = "pod-security.kubernetes.io/"
+ENFORCE = f"{LABEL_PREFIX}enforce"
+# The level that a namespace without one gets once somebody is given the right to start pods in it.
+FOR_TENANTS = "baseline"
 
 
 def is_confined(labels: Mapping[str, str]) -> bool:
@@ -12,4 +15,4 @@ def is_confined(labels: Mapping[str, str]) -> bool:
 
     Without such a level, whoever may create a pod in the namespace can become root on a node.
     """
-    return labels.get(f"{LABEL_PREFIX}enforce", "privileged") != "privileged"
+    return labels.get(ENFORCE, "privileged") != "privileged"

@@ -87,7 +87,7 @@ def set_up(world: World) -> None:
         kybern config set image_keep_last={BUILDS_PER_MONTH} image_ttl=86400 || true
         kybern image push --archive postgres.tar
         awk '/^---/ && ++n == 3 {{exit}} 1' examples/tutorial/guestbook.yaml | kubectl apply --filename -
-        kybern user add ci --role edit --all-namespaces --out ci.secret
+        kybern user add ci --role cluster-admin --all-namespaces --out ci.secret
         kubectl create clusterrole previews --verb=create,get,list,watch,delete --resource=namespaces
         for role in previews kybern:image-pusher; do
           kubectl create clusterrolebinding ci-$role --clusterrole=$role --serviceaccount=kybern-users:ci

@@ -15,6 +15,7 @@ from master.admission.plugins.pod_certificates import PodCertificates
 from master.admission.plugins.pod_security import PodSecurity
 from master.admission.plugins.rbac_escalation import RbacEscalationCheck
 from master.admission.plugins.resource_quota import ResourceQuotaAdmission
+from master.auth.rbac import RbacAuthorizer
 from tests.unit.master.admission.plugins.pods import OTHER_POD, OWN_POD, mirror_pod
 from tests.unit.master.lookups import ALICE, KINDS, NODE, check, denial, lookup_of, stored
 
@@ -204,7 +205,7 @@ async def test_resource_quota_ignores_other_scopes_and_charges_no_dry_run() -> N
 
 async def test_pod_security_needs_a_namespace_and_valid_labels() -> None:
     async with lookup_of() as (lookup, _):
-        check(await denial(PodSecurity(lookup), "pods", {"metadata": {}}), "not found")
+        check(await denial(PodSecurity(lookup, RbacAuthorizer(lookup)), "pods", {"metadata": {}}), "not found")
         for version, expected in (("v1.30", ""), ("1.30", 'must be "latest"')):
             namespace = {"metadata": {"labels": {"pod-security.kubernetes.io/enforce-version": version}}}
-            check(await denial(PodSecurity(lookup), "namespaces", namespace), expected)
+            check(await denial(PodSecurity(lookup, RbacAuthorizer(lookup)), "namespaces", namespace), expected)

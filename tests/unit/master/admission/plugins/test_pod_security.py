@@ -9,6 +9,7 @@ from kybern.document import Document
 from master import audit_annotations
 from master.admission.attributes import AdmissionRequest, Operation
 from master.admission.plugins.pod_security import PodSecurity
+from master.auth.rbac import RbacAuthorizer
 from tests.unit.master.lookups import ALICE, KINDS, Stored, check, denial, lookup_of, stored, with_metadata
 
 PREFIX = "pod-security.kubernetes.io/"
@@ -32,14 +33,14 @@ async def test_pod_security_checks_an_existing_pod_when_what_it_runs_changes() -
             ("pods", host_pod({"annotations": {ANNOTATION_PREFIX + "a": "unconfined"}}), host_pod(), violates),
             ("pods/ephemeralcontainers", host_pod(ephemeralContainers=[{"image": "a"}]), host_pod(), violates),
         ):
-            check(await denial(PodSecurity(lookup), path, new, old), expected)
+            check(await denial(PodSecurity(lookup, RbacAuthorizer(lookup)), path, new, old), expected)
 
 
 @pytest.mark.parametrize(("version", "expected"), [("v1.33", ""), ("v1.34", "lifecycle host"), ("latest", "host")])
 async def test_pod_security_enforces_the_pinned_version(version: str, expected: str) -> None:
     pod = {"spec": {"containers": [{"livenessProbe": {"tcpSocket": {"host": "127.0.0.1"}}}]}}
     async with lookup_of(namespace({"enforce": "baseline", "enforce-version": version})) as (lookup, _):
-        check(await denial(PodSecurity(lookup), "pods", pod), expected)
+        check(await denial(PodSecurity(lookup, RbacAuthorizer(lookup)), "pods", pod), expected)
 
 
 @pytest.mark.parametrize(
@@ -57,6 +58,6 @@ async def test_pod_security_modes_that_admit(
     annotations: dict[str, str] = {}
     async with lookup_of(namespace({mode: "baseline"})) as (lookup, _):
         with audit_annotations.collected(annotations):
-            await PodSecurity(lookup).admit(request)
+            await PodSecurity(lookup, RbacAuthorizer(lookup)).admit(request)
     assert ("hostPID" in "".join(request.warnings)) is warned
     assert ("hostPID" in annotations.get(f"{PREFIX}audit-violations", "")) is audited

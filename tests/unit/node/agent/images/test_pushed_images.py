@@ -1,7 +1,9 @@
 """Which image a container gets when it may have been pushed, also while no master answers."""
 
+import contextlib
 from dataclasses import dataclass, replace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -128,3 +130,13 @@ async def test_a_damaged_image_without_an_origin_stays_and_serves_only_restarts(
     with pytest.raises(ActionError, match="damaged"):
         await node.image_id(image.id)
     assert await node.image_id(image.id, in_use=[image.id]) == image.id
+
+
+@pytest.mark.parametrize("is_confined", [True, False])
+async def test_a_tenant_does_not_get_a_projects_build_by_its_id(node, is_confined):
+    build = node.runtime.add_image("pushed.kybern.invalid/localhost/shop/web:latest")
+    node.runtime.image = AsyncMock(return_value=build)
+    sources, confined = ApiSources(FakeClient(SystemClock())), AsyncMock(return_value=is_confined)
+    node.manager = ImageManager(node.runtime, sources, node.records, run_inline, confined=confined)
+    with pytest.raises(ActionError, match="not present") if is_confined else contextlib.nullcontext():
+        assert await node.image_id(build.id, "Never") == build.id

@@ -23,6 +23,16 @@ before-0.7:
     do: push the image under a name without `localhost/`
     else: the workload [is refused](../images.md#who-may-push) once its image changes
     ask: [compose, editors]
+  - id: copies-spare-their-original
+    if: a script that restores or imports a namespace under another name in order to replace the original
+    do: delete the original first
+    else: the copy [gets none of its hosts and ports](../leaving.md#a-copy-under-another-name), and its CronJobs are suspended
+    ask: []
+  - id: restore-asks-about-torn-backups
+    if: a script that restores the newest backup, although that may not be consistent
+    do: name the backup with `--backup`
+    else: the restore stops if an older one is consistent
+    ask: [backups]
   - id: trusted-networks-are-listed
     if: machines outside the cluster that reach pods or cluster IPs by a route to a node, or use a node as their router
     do: name their networks, as in `kybern config set trusted_networks=192.168.1.0/24`

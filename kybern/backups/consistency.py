@@ -38,6 +38,24 @@ def of_moment(backups: Sequence[Backup], named: Backup, claim: str) -> Backup:
     raise LookupError(f"claim {claim} has no backup that was made together with backup {named.short_id}")
 
 
+def doubt_about(backup: Backup, backups: Sequence[Backup]) -> str:
+    """Return why a user must choose between a claim's newest backup and an older one; empty if there is no need."""
+    if backup.consistent is not False or (good := _newest_consistent(backup, backups)) is None:
+        return ""
+    return (
+        f"the newest backup of claim {backup.claim}, {_dated(backup)}, is {NOT_CONSISTENT}, so a database may be "
+        f"damaged in it; the newest consistent one is {_dated(good)}"
+    )
+
+
+def _newest_consistent(backup: Backup, backups: Sequence[Backup]) -> Backup | None:
+    return next((each for each in reversed(backups) if each.claim_uid == backup.claim_uid and each.consistent), None)
+
+
+def _dated(backup: Backup) -> str:
+    return f"{backup.short_id} of {backup.time:%Y-%m-%d %H:%M} UTC"
+
+
 def restore_warnings(chosen: Sequence[Backup], backups: Sequence[Backup]) -> Iterator[str]:
     """Yield a warning for each reason why restoring the `chosen` backups may give a state that never existed.
 
@@ -47,10 +65,8 @@ def restore_warnings(chosen: Sequence[Backup], backups: Sequence[Backup]) -> Ite
     for backup in chosen:
         name = f"backup {backup.short_id} of claim {backup.claim}"
         if backup.consistent is False:
-            good = [other for other in backups if other.claim_uid == backup.claim_uid and other.consistent]
-            instead = "the claim has no consistent backup"
-            if good:
-                instead = f"the newest consistent one is {good[-1].short_id} of {good[-1].time:%Y-%m-%d %H:%M} UTC"
+            good = _newest_consistent(backup, backups)
+            instead = f"the newest consistent one is {_dated(good)}" if good else "the claim has no consistent backup"
             yield f"{name} is {NOT_CONSISTENT}, so a database may be damaged in it; {instead}"
         elif backup.apart:
             whole = [b for b in backups if b.claim_uid == backup.claim_uid and b.consistent and not b.apart]

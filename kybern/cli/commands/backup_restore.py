@@ -136,7 +136,7 @@ def restore(
     ] = False,
     staging: Annotated[
         bool,
-        typer.Option("--staging", help="Keep a copy off the host names, ports and writable folders of its original."),
+        typer.Option("--staging", help="Stop unless this is a copy under another name, whose original you may read."),
     ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the namespace's plan; change nothing.")] = False,
     kubeconfig: KubeconfigOption = None,

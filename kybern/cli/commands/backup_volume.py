@@ -137,6 +137,9 @@ def restore(
             raise UserError(
                 str(error), f"`kybern backup volume list -n {requests.namespace}` shows the backups"
             ) from error
+        for one in () if backup_id else chosen.values():
+            if doubt := consistency.doubt_about(one, backups):
+                raise UserError(f"{doubt}. Nothing was changed", "choose one of them with --backup ID")
         for warning in consistency.restore_warnings(list(chosen.values()), backups):
             tell(f"warning: {warning}")
         if to:

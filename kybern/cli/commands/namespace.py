@@ -111,7 +111,7 @@ def import_(
     ] = False,
     staging: Annotated[
         bool,
-        typer.Option("--staging", help="Keep a copy off the host names, ports and writable folders of its original."),
+        typer.Option("--staging", help="Stop unless this is a copy under another name, whose original you may read."),
     ] = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Check the folder and the target; change nothing.")

@@ -21,6 +21,7 @@ from kybern.client.fenced import LeadershipLostError
 from kybern.client.interface import Propagation
 from kybern.clock import seconds_until
 from kybern.key import Key
+from master.controllers.api import deleted_namespaces
 from master.controllers.util import batches, served_resources
 
 FINALIZER = "kubernetes"
@@ -119,6 +120,8 @@ class NamespaceController(Controller):
             return None
         if not await self._still_exists(namespace):
             return None
+        if self.context.settings.current.volume_backup.destination:
+            await deleted_namespaces.note(self.client, namespace.name)
         left = await self._empty(namespace.name)
         if not left.objects and not left.refused:
             if namespace.metadata.finalizers or len(namespace.spec.finalizers) > 1:

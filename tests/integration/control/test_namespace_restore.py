@@ -1,6 +1,7 @@
 """What the restore of a namespace creates on a real API server, and what it says about all the rest."""
 
 import base64
+import contextlib
 import gzip
 import json
 from datetime import UTC, datetime, timedelta
@@ -14,24 +15,34 @@ from kybern.admin.backups.restoring.namespace_plan import Choice
 from kybern.admin.backups.restoring.object_creator import Creator
 from kybern.admin.backups.restoring.source import Source
 from kybern.api import resources
+from kybern.api.kinds.batch import CRON_JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
+from kybern.api.kinds.networking import NETWORK_POLICIES
 from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS, ROLES
 from kybern.api.records import record_json
 from kybern.api.records.backups import recovery, volume_backups
 from kybern.api.records.backups.namespace_uids import EARLIER_UIDS
 from kybern.api.records.backups.volume_backups import Backup, LastBackup
 from kybern.api.records.backups.volume_transfers import RESULT, Result
+from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.records.routes.volume_trash import Item
 from kybern.api.types import Object
 from kybern.api.types.ingresses import RESERVED_HOSTS
 from kybern.backups.cluster_state import SavedState
 from kybern.claims import fact_reader
+from kybern.client.controller import ControllerContext
+from kybern.client.informer import Informers
 from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient
+from kybern.config import models
+from kybern.config.live import LiveSettings
 from kybern.errors import UserError
+from master.controllers.api.namespaces import NamespaceController
+from tests.background import background
 from tests.integration.control.served import serving
 from tests.integration.rest.serving import serve
 from tests.unit.kybern.backups.saved import DELETED, claim_and_volume, keys_of, pod_with, stored
+from tests.waiting import eventually_async
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 ENFORCE = "pod-security.kubernetes.io/enforce"
@@ -382,3 +393,93 @@ async def test_the_advice_names_only_the_namespaces_own_data(cluster, monkeypatc
     monkeypatch.setattr(fact_reader, "read_trash", AsyncMock(return_value=([entry], "")))
     said = await cluster.restore(*data(), backups=[Backup("namesake", "data", NOW, namespace_uid=uid)])
     assert ("--from-trash entry" in said, "namesake" in said) == (is_named, is_named)
+
+
+def web_shop(annotations=None, ranges=None):
+    """A site and two published ports of one Deployment."""
+    pod = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": "web:1"}]}}
+    backend = {"service": {"name": "web", "port": {"number": 80}}}
+    paths = [{"path": "/", "pathType": "Prefix", "backend": backend}]
+
+    def service(name, port, **spec):
+        spec |= {"selector": {"app": "web"}, "ports": [{"port": port}]}
+        return stored(f"services/shop/{name}", "Service", spec=spec)
+
+    objects = [
+        stored(
+            "deployments/shop/web", "Deployment", spec={"selector": {"matchLabels": {"app": "web"}}, "template": pod}
+        ),
+        service("web", 80),
+        service("db", 5432, type="LoadBalancer", **({"loadBalancerSourceRanges": ranges} if ranges else {})),
+        stored(
+            "ingresses/shop/web",
+            "Ingress",
+            meta={"annotations": annotations or {}},
+            spec={"rules": [{"host": "shop.example.org", "http": {"paths": paths}}]},
+        ),
+        service("debug", 9000, type="LoadBalancer"),
+    ]
+    for one in objects:
+        one.document["apiVersion"] = {"Deployment": "apps/v1", "Ingress": "networking.k8s.io/v1"}.get(
+            one.document["kind"], "v1"
+        )
+    return objects
+
+
+async def test_what_was_restricted_between_the_backup_and_the_deletion_stays_restricted(cluster):
+    client, password = cluster.client, {f"{NGINX}auth-type": "basic", f"{NGINX}auth-secret": "users"}
+    created = json.loads(await client.create(resources.NAMESPACES, {"metadata": {"name": "shop"}}))
+    for one in web_shop(password, ["192.0.2.0/24"])[:-1]:
+        metadata = {"name": one.name, "annotations": dict(one.annotations)}
+        await client.create(one.resource, {**one.document, "metadata": metadata}, "shop")
+    users = {"metadata": {"name": "users"}, "stringData": {"auth": "ada:$apr1$a$b"}}
+    await client.create(resources.SECRETS, users, "shop")
+    await client.create(NETWORK_POLICIES, {"metadata": {"name": "closed"}, "spec": {"podSelector": {}}}, "shop")
+    await client.patch(resources.NAMESPACES, "shop", {"metadata": {"labels": {ENFORCE: "restricted"}}})
+    await client.delete(resources.NAMESPACES, "shop")
+    settings = LiveSettings(models.Cluster(volume_backup=models.VolumeBackup("/mnt/backup")))
+    context = ControllerContext(client, Informers(client), live=settings)
+    with contextlib.closing(NamespaceController(context)) as controller:
+        async with background(context.informers.run(), controller.run()):
+            await eventually_async(
+                lambda: "shop" not in [n["metadata"]["name"] for n in client.all(resources.NAMESPACES)]
+            )
+
+    saved = stored("namespaces/shop", "Namespace", meta={"uid": created["metadata"]["uid"]})
+    said = await cluster.restore(saved, *web_shop())
+    assert "error" not in said
+    assert "warning: service/debug is not restored" in said
+    assert await cluster.names(resources.SERVICES) == ["db", "web"]
+    assert (await cluster.names(resources.SECRETS), await cluster.names(NETWORK_POLICIES)) == (["users"], ["closed"])
+    (ingress,) = await cluster.api.documents(resources.INGRESSES, "shop")
+    assert password.items() <= ingress["metadata"]["annotations"].items()
+    assert b"192.0.2.0/24" in await cluster.api.read(resources.SERVICES, "db", "shop")
+    assert b'"restricted"' in await cluster.api.read(resources.NAMESPACES, "shop")
+    await cluster.restore(saved, *web_shop(), only=("service/debug",))
+    assert await cluster.names(resources.SERVICES) == ["db", "debug", "web"]
+
+
+@pytest.mark.parametrize("original_exists", [True, False])
+async def test_a_copy_runs_no_task_and_takes_no_host_while_its_original_exists(cluster, original_exists):
+    pod = {"spec": {"restartPolicy": "Never", "containers": [{"name": "mail", "image": "mail:1"}]}}
+    spec = {"schedule": "* * * * *", "jobTemplate": {"spec": {"template": pod}}}
+    mail = stored("cronjobs/shop/mail", "CronJob", spec=spec)
+    mail.document["apiVersion"] = "batch/v1"
+    if original_exists:
+        await cluster.create(*web_shop())
+    said = await cluster.restore(mail, *web_shop(), target="copy")
+    (restored,) = await cluster.api.documents(CRON_JOBS, "copy")
+    assert restored["spec"]["suspend"] == ("kubectl -n copy patch cronjob/mail" in said) == original_exists
+    assert await cluster.names(resources.INGRESSES, "copy") == ([] if original_exists else ["web"])
+
+
+async def test_a_newest_backup_that_is_torn_stops_the_restore_until_one_is_named():
+    source, (claim, _) = Mock(), data()
+    good, torn = (msgspec.structs.replace(backup(name, 0), consistent=name == "good") for name in ("good", "torn"))
+    source.destination.repository().backups = AsyncMock(return_value=[good, torn])
+    with pytest.raises(UserError, match=r"claim data, torn of .* consistent one is good of .* Nothing was changed"):
+        await Source.awaited(source, [claim], None, print, [SHOP])
+    for state, backups in ((backup("state", 1), [good, torn]), (None, [torn])):
+        source.destination.repository().backups = AsyncMock(return_value=backups)
+        (awaited,) = (await Source.awaited(source, [claim], state, print, [SHOP])).values()
+        assert awaited.backup == "torn"

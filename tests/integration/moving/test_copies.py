@@ -45,24 +45,24 @@ SPECS = {
 
 
 @pytest.mark.parametrize("source", ["backup", "export"])
-@pytest.mark.parametrize("case", ["copy", "shared", "successor"])
+@pytest.mark.parametrize("case", ["copy", "successor"])
 async def test_a_copy_has_no_host_port_or_writable_folder_of_its_original(site, out, source, case):
     await site.namespace("shop")
     for resource, spec in SPECS.items():
         await make(site.world, resource, {"metadata": {"name": "web"}, "spec": spec}, "shop")
-    said, share = Said(), case == "shared"
+    said = Said()
     async with site.api() as api:
         saved = await sources.Cluster(api, "shop", "tar", said).read_snapshot()
         await namespace_export.export(sources.Cluster(api, "shop", "tar", said), out / "shop", said, skip=())
         for resource in SPECS if case == "successor" else ():
             await api.delete(resource, "web", "shop")
         if source == "export":
-            await Importer(api, out / "shop", Options("copy", staging=not share), said).run()
+            await Importer(api, out / "shop", Options("copy"), said).run()
         else:
             keys = {one.key: json.dumps(one.document).encode() for one in (saved.namespace, *saved.objects)}
             backups = Mock(read=AsyncMock(return_value=SavedState({}, keys)), awaited=AsyncMock(return_value={}))
             backups.states = AsyncMock(return_value=[Backup("state", "cluster", datetime.now(UTC))])
-            choice = Choice("shop", "copy", "", foreign=False, staging=not share)
+            choice = Choice("shop", "copy", "", foreign=False)
             assert await namespace.restore(api, backups, choice, said.line) == []
         web, service, ingress = [await api.find(resource, "web", "copy") for resource in SPECS]
     pod = web["spec"]["template"]["spec"]

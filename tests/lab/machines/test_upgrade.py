@@ -148,8 +148,9 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
     assert installed_agent(m1) == installed_agent(n1) == current
     assert_installed(m1, "store", "master")
     assert_installed(n1, "node")
-    was_open = release in (earlier.VERSION_0_1, earlier.VERSION_0_2)
-    assert ("kybern config set trusted_networks=" in m1.run("kybern status").stdout) == was_open
+    assert m1("kybern config get trusted_networks") == "[]\n"
+    kept_all = earlier.RELEASES.index(release) < earlier.RELEASES.index(earlier.VERSION_0_4)
+    assert m1("kybern config get image_keep_last") == ("5000\n" if kept_all else "10\n")
     # The new agent has started a pod, so it has had its look at the old ones.
     m1(ADMIN + "kubectl scale statefulset/archive --replicas=1")
     until_ready(m1, "archive-0")

@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 import msgspec
 
 from kybern.admin import reporting
-from kybern.admin.backups.restoring import images, namespace_plan, staging_copy
+from kybern.admin.backups.restoring import images, later_restrictions, namespace_plan, staging_copy
 from kybern.admin.backups.restoring.namespace_plan import Choice, Live, Plan
 from kybern.admin.backups.restoring.object_creator import Creator, Outcome, read_live
 from kybern.admin.backups.restoring.source import Source, describe, keyring_of
@@ -74,6 +74,8 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
     tell(f"Restoring namespace {choice.namespace} from {describe(backup)}.")
     for warning in backup.warnings:
         tell(reporting.warning(warning))
+    last = await later_restrictions.read_last_state(api, saved)
+    objects = later_restrictions.restricted(objects, saved, last, choice.names, tell)
     kinds = [stored.resource for stored in namespace_objects.select_objects(objects, choice.namespace)]
     live = await read_live(
         api, choice.target, [*kinds, *namespace_plan.SIGNS_OF_USE, *namespace_plan.AT_RISK, CLUSTER_ROLES]
@@ -123,7 +125,9 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
         tell(f"left out, because {reason}: {_listed(skipped)}")
     if bindings := namespace_objects.bindings_for(objects, choice.namespace):
         tell(f"note: ClusterRoleBindings are not restored, and these named its accounts: {_listed(bindings)}")
-    failures += [f"{key} cannot be decrypted or read" for key in unreadable(state.keys, objects, choice.namespace)]
+    failures += [
+        f"{key} cannot be decrypted or read" for key in unreadable(state.keys, found.objects, choice.namespace)
+    ]
     return [*failures, *outcome.failed.values()]
 
 
@@ -136,8 +140,7 @@ def _tell_outcome(outcome: Outcome, choice: Choice, awaited: dict[Key, Awaited],
     if existing := [stored for stored in outcome.existing if stored.namespace]:
         tell(f"left as they are, because they exist: {_listed(existing)}")
     for stored in existing:
-        is_asked_for = any(namespace_plan.is_named(stored, word) for word in choice.only)
-        if is_asked_for and stored.plural != "persistentvolumeclaims":
+        if choice.names(stored) and stored.plural != "persistentvolumeclaims":
             tell(reporting.warning(f"{stored} keeps its present content; to get that of the backup, delete it first"))
     if outcome.differing:
         tell(reporting.warning(f"these differ from the backup, and are used as they are: {_listed(outcome.differing)}"))

@@ -56,6 +56,10 @@ class Choice:
     dry_run: bool = False
     staging: bool = False
 
+    def names(self, stored: Stored) -> bool:
+        """Return whether `only` names an object."""
+        return any(is_named(stored, word) for word in self.only)
+
 
 @dataclass(frozen=True, slots=True)
 class Live:
@@ -238,13 +242,9 @@ def make(saved: Stored, state: Sequence[Stored], live: Live | None, choice: Choi
     fills = is_resumed or (is_empty and not is_same)
     objects = _with_dependents(own, choice.only) if choice.only else list(own)
     gives_all = fills or choice.role_bindings
-
-    def is_asked_for(stored: Stored) -> bool:
-        return any(is_named(stored, word) for word in choice.only)
-
-    plan = of_objects(objects, state, live, lambda one: gives_all or is_asked_for(one))
+    plan = of_objects(objects, state, live, lambda one: gives_all or choice.names(one))
     if live is not None:
-        plan = without_side_effects(plan, live, backup, is_asked_for)
+        plan = without_side_effects(plan, live, backup, choice.names)
     inherits = same_name and not (is_namesake and choice.only)
     live_uids = live.lineage if live is not None else frozenset()
     inherited = uids - live_uids if inherits else frozenset()

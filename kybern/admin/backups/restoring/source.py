@@ -34,6 +34,11 @@ from kybern.errors import UserError
 from kybern.key import Key
 from kybern.linux import memory_file
 
+_CHOOSE = (
+    "name a backup of the cluster with --backup ID, and each claim gets the backup that was made with it. "
+    "`kybern backup restore DESTINATION --list` shows them"
+)
+
 
 @dataclass(frozen=True)
 class Source:
@@ -85,6 +90,9 @@ class Source:
 
         The choice is the backup that matches the cluster backup `state`, or the newest if `state` is None. Backups of
         other namespaces with the same name are ignored: `objects` has the saved Namespaces, whose UIDs tell them apart.
+
+        Raises:
+            UserError: when a claim's newest backup is not consistent, and an older one is.
         """
         uids = {o.name: namespace_plan.lineage_of(o) for o in objects if o.plural == "namespaces"}
         by_namespace: dict[str, list[Stored]] = {}
@@ -106,6 +114,8 @@ class Source:
             chosen = []
             for claim in own:
                 if (backup := saved_claims.backup_for(claim, backups, state)) is not None:
+                    if state is None and (doubt := consistency.doubt_about(backup, backups)):
+                        raise UserError(f"in namespace {namespace}, {doubt}. Nothing was changed", _CHOOSE)
                     chosen.append(backup)
                     awaited[Key(namespace, claim.name)] = Awaited(backup.id, backup.claim)
                 if warning := saved_claims.warning_for(claim, backup, backups, state):

@@ -1,8 +1,8 @@
-"""Keeps a staging copy of a namespace from using the host names, ports and writable folders of its original.
+"""Keeps a copy of a namespace from using the host names, ports and writable folders of its original.
 
-A staging copy is a namespace that is restored or imported under another name with `--staging`, to run beside its
-original. Its routes for the original's hosts are left out, its Services and pods do not publish the original's ports,
-and shared folders become read-only.
+A copy is a namespace that is restored or imported under another name. While its original exists, its routes for the
+original's hosts are left out, its Services and pods do not publish the original's ports, shared folders become
+read-only, and its Jobs and CronJobs are suspended.
 
 The copy is compared with the original as it runs in this cluster, not as it was saved. So nothing is taken from a copy
 whose original is in another cluster, or from a manifest that was edited to use other names and ports.
@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
+from kybern.admin import writers
 from kybern.admin.backups.restoring.namespace_plan import Plan, copy_warnings
 from kybern.admin.backups.restoring.object_creator import read_live
 from kybern.admin.reporting import Report, warning
@@ -42,36 +43,53 @@ async def separate_plan(
 ) -> Plan:
     """Adapt a plan that restores or imports the namespace `original` under the name `target`, and return it.
 
-    With `staging`, the objects are changed in place, or left out, so that they do not compete with the original.
-    Without it, the user only gets a note about what both namespaces use. Raises StatusError.
+    The objects are changed in place, or left out, so that they do not compete with the original. A user who may not
+    read a namespace of the old name has imported somebody else's application, unless `staging` says that it is a copy.
+
+    Raises:
+        UserError: with `staging`, when the name is the same, or the original cannot be read.
+        StatusError: when the API fails.
     """
     if staging and original == target:
         raise UserError("nothing was changed: --staging needs another name for the namespace")
-    left_out = await _separate(api, plan.missing, original, tell) if staging else []
-    if not staging and original != target and (uses := {use for one in plan.missing for use in _uses(one.document)}):
-        tell(f"note: {target} gets {several(sorted(uses))}, as {original} had them; --staging would keep it off them")
+    try:
+        left_out = await _separate(api, plan.missing, original, target, tell) if original != target else []
+    except StatusError as error:
+        if error.code != 403:
+            raise
+        if staging:
+            raise UserError(
+                f"nothing was changed: --staging must read namespace {original}: {error.message}"
+            ) from error
+        left_out = []
     for line in copy_warnings(plan.missing, original, target):
         tell(line)
     objects, missing = ([one for one in some if one not in left_out] for some in (plan.objects, plan.missing))
     return replace(plan, objects=objects, missing=missing)
 
 
-async def _separate(api: ObjectsClient, own: Sequence[Stored], original: str, tell: Report) -> list[Stored]:
+async def _separate(
+    api: ObjectsClient, own: Sequence[Stored], original: str, target: str, tell: Report
+) -> list[Stored]:
     """Remove what a copy's objects share with the original, in place. Return the routes that must be left out.
 
     Raises StatusError.
     """
     concerned = [one for one in own if set(_uses(one.document))]
+    tasks = [one for one in own if one.plural in ("jobs", "cronjobs") and not one.spec.get("suspend")]
     try:
-        live = await read_live(api, original, [one.resource for one in concerned]) if concerned else None
+        live = await read_live(api, original, [one.resource for one in concerned]) if concerned or tasks else None
     except UserError:
         # The original namespace is being deleted, so the copy may take over its hosts, ports and folders.
         return []
-    except StatusError as error:
-        if error.code != 403:
-            raise
-        raise UserError(f"nothing was changed: --staging must read namespace {original}: {error.message}") from error
-    taken = {use for document in (live.objects.values() if live is not None else ()) for use in _uses(document)}
+    if live is None:
+        return []
+    # A task may name the original's Services, or write to the same customers.
+    for one in tasks:
+        one.spec["suspend"] = True
+        start = writers.start_command({**one.document, "metadata": {"name": one.name, "namespace": target}})
+        tell(f"note: {one} is suspended, so that it does not run twice. To start it: {start}")
+    taken = {use for document in live.objects.values() for use in _uses(document)}
     left_out = []
     for one in concerned:
         if not (shared := taken.intersection(_uses(one.document))):

@@ -14,6 +14,7 @@ from kybern.api.records import record_json
 from kybern.api.records.backups.volume_backups import LAST_BACKUP, Backup, LastBackup
 from kybern.api.records.backups.volume_transfers import Result
 from kybern.cli.commands import backup_volume
+from kybern.errors import UserError
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 BACKUPS = [
@@ -50,7 +51,7 @@ async def test_the_restore_of_a_namespace_names_a_backup_that_is_not_consistent(
     source, told = Mock(), list[str]()
     source.destination.repository.return_value.backups = AsyncMock(return_value=BACKUPS)
     claim: Any = SimpleNamespace(namespace="shop", name="data", metadata={"uid": "data"}, annotations={})
-    await Source.awaited(source, [claim], None, told.append, ())
+    await Source.awaited(source, [claim], BACKUPS[-1], told.append, ())
     assert len(told) == 1
     assert "backup b1 of claim data is not consistent" in told[0]
     assert "the newest consistent one is a1" in told[0]
@@ -78,3 +79,11 @@ def test_the_list_does_not_deny_a_backup_that_it_shows(earlier, warnings):
     claim: Any = SimpleNamespace(name="rows", metadata=SimpleNamespace(annotations={}))
     backups = [*BACKUPS, *(Backup("c1", "rows", NOW, earlier=each) for each in earlier)]
     assert [line for line in backup_volume._notes([claim], backups) if line.startswith("warning")] == warnings
+
+
+def test_a_restore_of_the_newest_backup_stops_if_only_an_older_one_is_consistent(monkeypatch):
+    requests = AsyncMock(namespace="shop")
+    requests.backups.return_value, requests.claims.return_value = BACKUPS, []
+    monkeypatch.setattr(backup_volume, "run_requests", lambda run, *_, **__: asyncio.run(run(requests)))
+    with pytest.raises(UserError, match=r"claim data, b1 of .* consistent one is a1 of .* Nothing was changed"):
+        backup_volume.restore(["data"])

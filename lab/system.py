@@ -67,6 +67,7 @@ PACKAGES: dict[str, dict[str, str]] = {
         "pg_ctlcluster": "postgresql",
         "docker-registry": "docker-registry",
         "prometheus": "prometheus",
+        "ufw": "ufw",
         "wg": "wireguard-tools",
         "wireguard-go": "wireguard-go",
         "drbdsetup": "drbd-utils",

@@ -62,6 +62,7 @@ _SLOW = {
     "cluster-features": ["tests/lab/cluster"],
     "upgrades": ["tests/lab/machines/test_upgrade.py"],
     "oldest-upgrade": ["tests/lab/machines/test_upgrade_under_load.py"],
+    "safe-defaults": ["tests/lab/machines/test_safe_defaults.py"],
     "tutorial": ["tests/lab/machines/test_tutorial.py"],
     "volume-backups": ["tests/lab/cluster/test_volume_backups.py"],
     "compose-week": ["tests/lab/cluster/test_compose_week.py"],
@@ -90,7 +91,9 @@ def _tests(name: str) -> Part:
     markers = "not long" if name in _SLOW or name in _CLUSTER else "not slow and not long"
     command = ("pytest", *_ignoring(paths, _PATHS), "-m", markers)
     if paths[0].startswith(("tests/lab", "tests/fault", "tests/vm")):
-        return Part(name, command, needs=("lab", "history") if "upgrade" in name else ("lab",))
+        return Part(
+            name, command, needs=("lab", "history") if "upgrade" in name or name == "safe-defaults" else ("lab",)
+        )
     return Part(name, command, _REPEATABLE, loopback=name in _UNIT or name == "browser")
 
 

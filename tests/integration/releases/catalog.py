@@ -53,6 +53,8 @@ class Format(enum.Enum):
     # The Ingresses and Secrets that `x-kybern.https` gives a site with a password, a redirect and other settings.
     COMPOSE_SITES = enum.auto()
     MOVED_OUT_CLAIMS = enum.auto()
+    # The slots that say which releases of a project a rollback can return to.
+    COMPOSE_RELEASE_STATES = enum.auto()
 
 
 # Each release's commit, oldest first, with the formats that it introduced.
@@ -64,6 +66,7 @@ RELEASES: dict[str, set[Format]] = {
     "fe3da8da": {Format.TRASH, Format.USERS, Format.REVOCATIONS, Format.COMPOSE_RECORDS},
     "392f42b6": {Format.NEW_CLUSTER_SETTINGS, Format.EXPORTS, Format.COMPOSE_UPDATES, Format.ACCESS_LOGS, Format.USAGE},
     "526db4c8": {Format.DEPLOY_HISTORY, Format.COMPOSE_SITES, Format.MOVED_OUT_CLAIMS},
+    "1821643e": {Format.COMPOSE_RELEASE_STATES},
 }
 
 # Where the cluster's files were while it ran. Paths in the archives begin with this on every machine.

@@ -89,6 +89,7 @@ async def what_runs(shop: Shop) -> dict[str, object]:
         ("392f42b6", OLDER, False),
         ("392f42b6", UP, True),
         ("526db4c8", UP, True),
+        ("1821643e", UP, True),
     ],
 )
 async def test_an_unchanged_project_stays_as_it_runs(

@@ -15,7 +15,9 @@ from tests.integration.releases.clients import OLDER, PRESENT, UP, client_of, ty
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize(("commit", "verb"), [("fe3da8da", OLDER), ("392f42b6", UP), ("526db4c8", UP)])
+@pytest.mark.parametrize(
+    ("commit", "verb"), [("fe3da8da", OLDER), ("392f42b6", UP), ("526db4c8", UP), ("1821643e", UP)]
+)
 async def test_two_clients_share_one_way_back(
     commit: str, verb: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -26,7 +26,8 @@ VERSION_0_3 = "fe3da8da"
 VERSION_0_4 = "392f42b6"
 # On Debian 13, it runs pods with a crun under which hardened containers cannot send signals.
 VERSION_0_5 = "526db4c8"
-RELEASES = (OLDEST, VERSION_0_1, VERSION_0_2, LATE_0_2, VERSION_0_3, VERSION_0_4, VERSION_0_5)
+VERSION_0_6 = "1821643e"
+RELEASES = (OLDEST, VERSION_0_1, VERSION_0_2, LATE_0_2, VERSION_0_3, VERSION_0_4, VERSION_0_5, VERSION_0_6)
 LATEST = RELEASES[-1]
 
 

@@ -63,7 +63,9 @@ def run_on_laptop(site: Site, source: Path, folder: Path, command: str) -> subpr
     return subprocess.run(site["m1"].outside(*words), capture_output=True, text=True, timeout=600, check=False)
 
 
-@pytest.mark.parametrize("release", [earlier.LATE_0_2, earlier.VERSION_0_3, earlier.VERSION_0_4, earlier.LATEST])
+@pytest.mark.parametrize(
+    "release", [earlier.LATE_0_2, earlier.VERSION_0_3, earlier.VERSION_0_4, earlier.VERSION_0_5, earlier.LATEST]
+)
 def test_a_released_client_backs_up_restores_and_reboots(machines: Site, release: str, tmp_path: Path) -> None:
     (source := tmp_path / "source").mkdir()
     earlier.export(release, source)

@@ -176,7 +176,13 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
         # The restore has replaced the pod.
         until_ready(m1, "database-0")
         assert shell("database-0", DESCRIBE) == data["database-0"]
-    for written_for in (earlier.VERSION_0_5, earlier.VERSION_0_4, earlier.VERSION_0_3, earlier.LATE_0_2):
+    for written_for in (
+        earlier.VERSION_0_6,
+        earlier.VERSION_0_5,
+        earlier.VERSION_0_4,
+        earlier.VERSION_0_3,
+        earlier.LATE_0_2,
+    ):
         run_script(m1, written_for)
     sites.assert_holds_virtual_address(m1)
     if release == earlier.LATEST:

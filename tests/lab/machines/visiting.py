@@ -43,7 +43,8 @@ def visit(address: str, name_server: str = "") -> tuple[float, str]:
     """The seconds that a request took, and why it failed, if it did."""
     began, step = time.monotonic(), "look-up"
     try:
-        address, step = resolve(address, name_server) if name_server else address, "request"
+        name, colon, port = address.partition(":")
+        address, step = resolve(name, name_server) + colon + port if name_server else address, "request"
         with closing(http.client.HTTPConnection(address, timeout=_TIMEOUT)) as connection:
             connection.request("GET", "/")
             failure = "" if connection.getresponse().read().startswith(b"hello") else "a wrong answer"

@@ -8,9 +8,9 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
-from kybern.api.records.backups import deleted_namespaces as record
 from kybern.api.resources import Resource
 from kybern.api.types import Object, decode
+from kybern.backups import deleted_namespaces as record
 from kybern.client.interface import Client
 from kybern.document import Document
 

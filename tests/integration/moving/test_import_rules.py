@@ -95,7 +95,7 @@ async def test_a_copy_has_its_own_per_node_volumes_and_names_what_it_shares(site
     write_export(out, mounting("db", f"{FOLDER}/shop/rows"), mounting("web", f"{FOLDER}/shopping/rows"))
     assert "warning" not in await import_into(site, out, "shop")
     said = await import_into(site, out, "copy")
-    assert "as the original: deployment/web\n" in said
+    assert f"to spare shop, deployment/web can only read {FOLDER}/shopping/rows" in said
     assert f"without the files that each node has in {FOLDER}/shop/rows\n" in said
     for name in ("shop", "copy"):
         (volume,) = site.world.client.read(resources.DEPLOYMENTS, "db", name)["spec"]["template"]["spec"]["volumes"]

@@ -11,7 +11,7 @@ import msgspec
 
 from kybern.admin.compose.cluster.objects import name_of
 from kybern.admin.compose.cluster.revisions import Revision
-from kybern.admin.compose.cluster.slots import CURRENT, EARLIER, PREVIOUS, secret_name
+from kybern.admin.compose.cluster.slots import CURRENT, EARLIER, PREVIOUS, SUCCEEDED, secret_name
 from kybern.admin.compose.convert.https.ingresses import restrictions_in
 from kybern.admin.compose.draft.options import ApplyOptions
 from kybern.admin.compose.notes import Weight
@@ -149,3 +149,10 @@ def test_a_node_keeps_the_files_of_a_moved_out_claim_and_starts_no_service_on_th
 
     scenario(stored.folder / "node", steps)
     assert (directory / "days").read_text() == "Monday\nTuesday\n"
+
+
+@each_release_with(Format.COMPOSE_RELEASE_STATES)
+def test_the_entries_of_a_history_say_that_their_deploys_have_succeeded(stored):
+    state = stored.project_state("blog")
+    assert all(SUCCEEDED in state.owned[secret_name("blog", slot)]["data"] for slot in (CURRENT, PREVIOUS))
+    assert editions_in(state.history.previous.revision) == ["second"]

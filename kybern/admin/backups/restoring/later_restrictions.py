@@ -12,8 +12,8 @@ from kybern.admin.reachability import ways
 from kybern.admin.reachability.gains import Comparison, find_gains
 from kybern.admin.reporting import Report, warning
 from kybern.api import resources
-from kybern.api.records.backups import deleted_namespaces as record
 from kybern.api.records.backups import namespace_uids
+from kybern.backups import deleted_namespaces as record
 from kybern.backups.cluster_state import Stored
 from kybern.client.encrypted import REGISTRY
 from kybern.client.objects import ObjectsClient

@@ -193,4 +193,4 @@ def test_a_restored_cluster_has_no_stated_address_and_opens_no_port_that_one_kep
     assert now.public_address_of == {}
     assert drill.withheld == {}
     assert "public_address_of is left out" in drill.notes[0]
-    assert ("public_addresses=auto" in drill.notes[-1]) == (expected == "never")
+    assert ("public_addresses=auto" in drill.notes[-1]) == (stored.get("public_addresses", in_files) != expected)

@@ -68,7 +68,7 @@ def test_only_the_rows_for_this_version_and_this_cluster_are_printed():
     assert "another volume at each apply" in possible
     assert "deletes a Node" in sections(late | dict(upgrade_notes.met_by_versions(["0.2.0+g240dd75212"])))[1]
     assert "swap" not in sections(late | dict(upgrade_notes.met_by_versions(["0.3.0"])))[0]
-    assert upgrade_notes.describe(NOTES, met("0.5.0")) == ["No upgrade note applies to this cluster."]
+    assert upgrade_notes.describe(NOTES, met("0.7.0")) == ["No upgrade note applies to this cluster."]
 
 
 def test_a_row_whose_check_has_failed_is_not_dropped():

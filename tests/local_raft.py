@@ -85,6 +85,10 @@ class LocalRaft(Raft):
             raise NoLeaderError("there is no leader")
 
     @override
+    async def discard_log(self, no_op: bytes) -> None:
+        await self.propose(no_op)
+
+    @override
     async def ask_leader(self, question: bytes) -> bytes:
         return self._answer(question) if self._leading else b""
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from dataclasses import dataclass, field
 
-from store.mvcc.outcomes import CallOutcome
+from store.mvcc.outcomes import CallOutcome, DeleteOutcome, Outcome, PutOutcome, RangeOutcome, SwapOutcome, TxnOutcome
 
 # Memory bounds, far above normal use: a cluster has a handful of clients with fewer calls in flight.
 MAX_SESSIONS = 256
@@ -53,3 +53,27 @@ class SessionTable:
         else:
             self.sessions.move_to_end(client)
         return session
+
+    def quoting_history(self, compacted: int) -> dict[int, int]:
+        """By client, its last call from before the revision `compacted` whose outcome has a value.
+
+        A client that has ended never confirms its last outcomes, so those would outlast any compaction.
+        """
+        return {
+            client: number
+            for client, session in self.sessions.items()
+            for number, outcome in sorted(session.outcomes.items())
+            if isinstance(outcome, TxnOutcome | SwapOutcome) and outcome.revision < compacted and _has_value(outcome)
+        }
+
+
+def _has_value(outcome: Outcome | SwapOutcome) -> bool:
+    match outcome:
+        case TxnOutcome(responses=responses):
+            return any(map(_has_value, responses))
+        case SwapOutcome(current=record) | PutOutcome(previous=record):
+            return record is not None
+        case RangeOutcome(records=records) | DeleteOutcome(previous=records):
+            return bool(records)
+        case _:
+            return False

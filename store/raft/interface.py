@@ -218,6 +218,16 @@ class Raft(Protocol):
         """
         ...
 
+    async def discard_log(self, no_op: bytes) -> None:
+        """Replace this member's snapshot and log by a new snapshot, so that no file has an entry that is applied now.
+
+        `no_op` is a command that changes nothing. It is proposed, since only a write begins a new file of the log.
+
+        Raises:
+            RaftUnavailableError: no leader, the snapshot cannot be written, or another member still needs the log.
+        """
+        ...
+
     async def ask_leader(self, question: bytes) -> bytes:
         """What the leader's `on_question` handler returns; empty if no leader answers soon.
 

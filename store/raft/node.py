@@ -115,6 +115,16 @@ class RaftNode:
         """Wait until everything committed before this call is applied here; see `Raft.read_barrier`."""
         await self._serving().read_barrier()
 
+    async def discard_log(self, no_op: bytes) -> None:
+        """Replace the snapshot and the log by a new snapshot; see `Raft.discard_log`."""
+        replica = self._serving()
+        applied = replica.raft.applied_index
+        replica.raft.journal.end_segment()
+        await self.propose(no_op)
+        await replica.snapshots.take_now()
+        if replica.raft.journal.base_index < applied:
+            raise RaftUnavailableError("the log is kept: the snapshot has failed, or another member is being sent one")
+
     async def ask_leader(self, question: bytes) -> bytes:
         """The leader's answer, or none; see `Raft.ask_leader`."""
         return await self._replica.ask_leader(question) if self._replica is not None else b""

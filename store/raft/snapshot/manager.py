@@ -110,7 +110,7 @@ class SnapshotManager:
         if last:
             self._stopping = True
             if self._task is None and self._shortens_replay() and not self._raft.paused:
-                self._begin()
+                self._begin(self._config.snapshot_keep_entries)
             if self._task is not None:
                 await asyncio.wait([self._task], timeout=_FINAL_SNAPSHOT_TIMEOUT)
         await self._cancel_snapshot()
@@ -127,11 +127,19 @@ class SnapshotManager:
         """Have the next turn begin a snapshot."""
         self.applied(sys.maxsize)
 
+    async def take_now(self) -> None:
+        """Take a snapshot, and keep no log for members that lag. If that fails, the log stays."""
+        # One that is under way has an earlier state.
+        while self._task is not None:
+            await asyncio.wait([self._task])
+        if not (self._raft.paused or self._stopping):
+            await asyncio.wait([self._begin(keep=0)])
+
     def turn(self) -> None:
         """Begin what is due."""
         self._sender.advance(self._local.newest)
         if self._task is None and self._due():
-            self._begin()
+            self._begin(self._config.snapshot_keep_entries)
 
     def on_part(self, peer: str, message: messages.SnapshotPart) -> None:
         """A part of a leader's snapshot."""
@@ -167,7 +175,8 @@ class SnapshotManager:
         size = self._local.newest.size if self._local.newest else 0
         return self._bytes >= max(self._config.snapshot_log_bytes // 4, size // 8)
 
-    def _begin(self) -> None:
+    def _begin(self, keep: int) -> asyncio.Task[None]:
+        """Begin a snapshot, after which up to `keep` of its entries stay in the log."""
         # Between two entries, so that state, index and position are consistent.
         position = self._owner.position()
         index = self._raft.applied_index
@@ -182,9 +191,10 @@ class SnapshotManager:
         )
         self._bytes = self._entries = 0
         frames = self._machine.dump()
-        self._task = spawn(self._take(header, frames), name="raft-snapshot")
+        self._task = spawn(self._take(header, frames, keep), name="raft-snapshot")
+        return self._task
 
-    async def _take(self, header: Header, frames: Iterator[bytes]) -> None:
+    async def _take(self, header: Header, frames: Iterator[bytes], keep: int) -> None:
         began = time.monotonic()
         writer: SnapshotWriter | None = None
         try:
@@ -201,7 +211,7 @@ class SnapshotManager:
                 self._local.newest.size,
                 time.monotonic() - began,
             )
-            await self._trim(self._local.newest)
+            await self._trim(self._local.newest, keep)
         except OSError as error:
             # No data is lost: the log still has everything.
             self.failures += 1
@@ -220,18 +230,17 @@ class SnapshotManager:
             if writer is not None and (self._local.newest is None or self._local.newest.header is not header):
                 self._local.executor.submit(writer.abandon)
 
-    async def _trim(self, newest: SnapshotFile) -> None:
+    async def _trim(self, newest: SnapshotFile, keep: int) -> None:
         failpoints.hit("trim.begin")
-        self._journal.trim(self._keep_after(newest.header.index))
+        self._journal.trim(self._keep_after(newest.header.index, keep))
         await self._local.run(self._journal.remove)
         await self._local.run(self._directory.remove_older, newest)
         failpoints.hit("trim.done")
 
-    def _keep_after(self, index: int) -> int:
+    def _keep_after(self, index: int, keep: int) -> int:
         """The index to trim up to, leaving some entries for slightly lagging members."""
         journal = self._journal
         size = journal.size_after(index)
-        keep = self._config.snapshot_keep_entries
         while keep and journal.size_after(index - keep) - size > self._config.snapshot_log_bytes // 2:
             keep //= 2
         lowest = self._sender.lowest()

@@ -211,6 +211,10 @@ class Journal:
         """Bytes of payloads after the entry `index`."""
         return sum(self._lengths[max(0, index - self.base_index) :])
 
+    def end_segment(self) -> None:
+        """Have the next batch begin a new segment, so that `trim` can forget the present one."""
+        self._segment_end = max(self._segment_end, self._segment_bytes)
+
     def trim(self, index: int) -> None:
         """Forget whole segments that hold nothing after `index`, which must be covered by a snapshot.
 
@@ -384,7 +388,7 @@ class Journal:
         self._sequence = scanned.next_sequence
         if header.format != segments.FORMAT:
             # Start a new segment in the current format.
-            self._segment_end = max(self._segment_end, self._segment_bytes)
+            self.end_segment()
 
     def _check_header(self, path: Path, header: FileHeader, *, first: bool) -> None:
         if path.name != _file_name(header.number):

@@ -11,11 +11,12 @@ from google.protobuf.message import Message
 
 from kybern.formats.snapshots import ChecksumTrailer
 from kybern.pb.etcd import maintenance_pb2 as pb
-from kybern.pb.v1.store_pipe_pb2 import StoreCommand
+from kybern.pb.etcd.kv_pb2 import CompactionRequest
+from kybern.pb.v1.store_pipe_pb2 import PipeRequest, StoreCommand
 from kybern.version import version
 from store.mvcc.alarms import NOSPACE, Alarm, as_shown
 from store.mvcc.errors import StoreError
-from store.mvcc.outcomes import AlarmOutcome
+from store.mvcc.outcomes import AlarmOutcome, BatchOutcome
 from store.mvcc.scans import Checksum, checksum
 from store.raft.interface import RaftStatus
 from store.server.core import API_VERSION, Context, Core, Guard, RequestError, handlers
@@ -27,6 +28,7 @@ SERVICE = "etcdserverpb.Maintenance"
 
 _NO_SUCH_ALARM = StoreError("INVALID_ARGUMENT", "kybern-store: the only alarm that can be raised is NOSPACE")
 _NO_DOWNGRADE = StoreError("UNIMPLEMENTED", "kybern-store: there is no older version to go back to")
+_NO_OP = StoreCommand(compact=CompactionRequest(revision=0)).SerializeToString()
 
 
 def maintenance_handlers(core: Core, guard: Guard, host: HostCheck) -> Any:
@@ -104,8 +106,17 @@ class MaintenanceService:
         )
 
     async def defragment(self, request: pb.DefragmentRequest, context: Context) -> pb.DefragmentResponse:
-        """Nothing is fragmented: memory is given back as history is compacted."""
-        return pb.DefragmentResponse(header=self._core.header())
+        """Remove the compacted history from this member's log and snapshot. Memory is given back without this call.
+
+        Raises:
+            RaftUnavailableError: when there is no leader, or the log cannot be discarded now.
+        """
+        core = self._core
+        await core.raft.read_barrier()
+        for client, number in core.machine.sessions.quoting_history(core.machine.keys.compacted).items():
+            await core.propose(StoreCommand(calls=PipeRequest(client=client, answered_below=number + 1)), BatchOutcome)
+        await core.raft.discard_log(_NO_OP)
+        return pb.DefragmentResponse(header=core.header())
 
     async def hash(self, request: pb.HashRequest, context: Context) -> pb.HashResponse:
         """Checksum of all that is kept."""

@@ -74,6 +74,9 @@ class SharedRaft:
         if self.cut:
             raise NoLeaderError("cut off")
 
+    async def discard_log(self, no_op: bytes) -> None:
+        await self.propose(no_op)
+
     async def ask_leader(self, question: bytes) -> bytes:
         return b"" if self.cut else self._log.rafts[0].answer(question)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -18,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from kybern import pki
 from kybern.bootstrap.cluster_file import ClusterFile, api_names, kubeconfig, server_names
+from kybern.config import encryption
 from kybern.pki import Identity, KeyPair
 
 Files = dict[str, bytes]
@@ -39,7 +41,7 @@ class ClusterCAs:
     api: KeyPair
     store: KeyPair
     service_account_key: bytes
-    # The encryption configuration; empty if encryption is off.
+    # The encryption configuration; empty if the master has none.
     encryption: bytes = b""
 
     def files(self) -> Files:
@@ -48,11 +50,12 @@ class ClusterCAs:
 
 
 def new_cluster_cas(cluster: str, now: datetime) -> ClusterCAs:
-    """The CAs of a new cluster."""
+    """The CAs and keys of a new cluster."""
     return ClusterCAs(
         pki.new_ca(f"{cluster}-ca", now),
         pki.new_ca(f"{cluster}-store-ca", now),
         pki.new_private_key_pem(),
+        encryption.render(encryption.for_secrets(encryption.new_key(secrets.token_bytes(32)))).encode(),
     )
 
 

@@ -86,7 +86,14 @@ def init(file: ClusterFile, name: str, layout: Layout, now: datetime, *, force: 
     files = cas.files() | master_files(file, name, cas, now, CERTIFICATE_LIFETIME)
     # The store's data stays, so what is needed to read it does too.
     before = predecessor(layout.folder, name, file.cluster.name) if force else None
+    if before is not None and _has_encryption(layout.folder):
+        del files[ENCRYPTION_FILE]
     _become_master(Manifest("master", name, file.members[name], file), files, layout, before, force)
+
+
+def _has_encryption(folder: Path) -> bool:
+    master = host_files.existing_config(folder / "master.yaml", MasterConfig)
+    return (folder / ENCRYPTION_FILE).exists() or (master is not None and master.encryption is not None)
 
 
 def _refuse_to_split(folder: Path) -> None:

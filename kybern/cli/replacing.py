@@ -151,6 +151,7 @@ def save_previous(prefix: Path) -> Path:
 
 def _roll_back(previous: Path, prefix: Path) -> None:
     """A machine that shuts down fails the upgrade too, so this may well be cut short."""
+    _keep_encryption(previous)
     for path in (previous / _SETTINGS).iterdir():
         target = (ETC if path.suffix == ".yaml" else UNITS) / path.name
         # Most have not changed, and writing a file in place may tear it.
@@ -166,6 +167,20 @@ def _roll_back(previous: Path, prefix: Path) -> None:
         # The old version must be started all the same.
         problem = f"systemd keeps the new version's units until `systemctl daemon-reload` works: {done.stderr.strip()}"
         print(f"note: {problem}", file=sys.stderr)
+
+
+def _keep_encryption(previous: Path) -> None:
+    """Legacy (0.6.0): name the new master's key in the saved `master.yaml`, since Secrets may need it by now."""
+    saved, present = previous / _SETTINGS / "master.yaml", ETC / "master.yaml"
+    # A version that cannot decrypt would refuse the field.
+    if not (saved.exists() and present.exists() and any(previous.glob("lib/*/*/kybern/config/encryption.py"))):
+        return
+    field, text = re.compile(rb"(?m)^encryption:.*\n?"), saved.read_bytes()
+    if (named := field.search(present.read_bytes())) and named[0] not in text:
+        staged = Path(shutil.copy2(saved, previous / saved.name))
+        staged.write_bytes(field.sub(b"", text).rstrip() + b"\n" + named[0])
+        _sync(previous)
+        staged.rename(saved)
 
 
 def _sync(prefix: Path) -> None:

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
+from pathlib import Path
 
 from cryptography.exceptions import InvalidSignature, InvalidTag
 from cryptography.hazmat.primitives import hashes, hmac, padding
@@ -30,9 +31,12 @@ from kybern.client.store import (
     TxnResult,
     WatchBatch,
 )
+from kybern.config import encryption
 from kybern.config.encryption import IDENTITY, Key, Rule
+from kybern.daemon import StartupError
 
 REGISTRY = b"/registry/"
+_SECRETS = REGISTRY + b"secrets/"
 _MARK = b"kybern:enc:"
 _UNREADABLE = b"kybern:unreadable:"
 _SALT = 16
@@ -119,10 +123,23 @@ class Keyring:
     """The encryption keys to write with, and all keys to read with."""
 
     def __init__(self, rules: Sequence[Rule]) -> None:
-        self._rules = rules
         self._groups = {r.plural: r.group for r in built_in().stored()}
+        self._use(rules)
+
+    def _use(self, rules: Sequence[Rule]) -> None:
+        self._rules = rules
         self._chosen: dict[bytes, Key | None] = {}
         self._keys = tuple(dict.fromkeys(key for rule in rules for key in rule.keys))
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names of the keys to read with."""
+        return tuple(key.name for key in self._keys)
+
+    @property
+    def encrypts_secrets(self) -> bool:
+        """Whether a Secret that is written now is encrypted."""
+        return self.writing(_SECRETS) is not None
 
     def writing(self, where: bytes) -> Key | None:
         """The encryption key for a store key; None for plain text."""
@@ -142,6 +159,10 @@ class Keyring:
         key = self.writing(where)
         return value if key is None else seal(key, where, value)
 
+    def seal_if_plain(self, where: bytes, value: bytes) -> bytes:
+        """Encrypt a stored value if it is plain text and should not be. The empty value of a deletion stays."""
+        return value if not value or value.startswith(_MARK) else self.seal(where, value)
+
     def unseal(self, where: bytes, value: bytes) -> bytes:
         """Decrypt a stored value, or return an error marker (see `problem`)."""
         return unseal(self._keys, where, value)
@@ -150,6 +171,32 @@ class Keyring:
         """Whether a stored value needs rewriting to match the current configuration."""
         key = self.writing(where)
         return sealed_with(value) != (IDENTITY if key is None else f"{key.algorithm}/{key.name}")
+
+
+class MasterKeyring(Keyring):
+    """The keys of a master's file, as read at the start; none without a file.
+
+    Legacy (0.6.0): a file that waits for the other masters is read again before each write of a Secret. So all of a
+    master's processes begin to encrypt at one moment, and without a restart.
+    """
+
+    def __init__(self, path: Path | None) -> None:
+        """Raises StartupError when the file is unreadable or invalid."""
+        self._waiting: Path | None = None
+        # `encryption.read` says better what is wrong with the file.
+        with suppress(OSError):
+            self._waiting = path if path is not None and encryption.is_waiting(path) else None
+        super().__init__(encryption.read(path) if path is not None else ())
+
+    @override
+    def writing(self, where: bytes) -> Key | None:
+        if self._waiting is not None and where.startswith(_SECRETS):
+            # The file may be unreadable for a moment. This master then still reports that it does not encrypt.
+            with suppress(OSError, StartupError):
+                if not encryption.is_waiting(self._waiting):
+                    self._use(encryption.read(self._waiting))
+                    self._waiting = None
+        return super().writing(where)
 
 
 class EncryptedStore(StoreClient):

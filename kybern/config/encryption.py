@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import hashlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,6 +19,9 @@ _API_VERSION = "apiserver.config.k8s.io/v1"
 _KIND = "EncryptionConfiguration"
 _KEY_SIZES = {"aescbc": (16, 24, 32), "aesgcm": (16, 24, 32), "secretbox": (32,)}
 IDENTITY = "identity"
+# Legacy (0.6.0): the first line of the file in which a master of an unencrypted cluster gets its key. It tells that
+# file from one in which a user has chosen plain text.
+WAITING = "# Kybern encrypts with the first key as soon as every master can read with it.\n"
 
 
 class _Part(Frozen, forbid_unknown_fields=True, rename="camel"):
@@ -127,10 +131,23 @@ def _keys(provider: _Provider, where: str) -> Iterator[Key]:
         yield Key(algorithm, key.name, secret)
 
 
-def example(name: str, secret: bytes) -> str:
-    """A file that encrypts secrets with one key, and reads what was stored before."""
-    key = Key("secretbox", name, secret)
-    return render(Rule(("secrets",), key, (key,)))
+def new_key(secret: bytes) -> Key:
+    """A key that is named after its secret, so that the keys of any clusters can stand in one file."""
+    return Key("secretbox", f"key-{hashlib.sha256(secret).hexdigest()[:8]}", secret)
+
+
+def for_secrets(key: Key) -> Rule:
+    """The rule that encrypts Secrets with one key."""
+    return Rule(("secrets",), key, (key,))
+
+
+def is_waiting(path: Path) -> bool:
+    """Whether a file begins with `WAITING`.
+
+    Raises:
+        OSError: when it cannot be read.
+    """
+    return path.read_bytes().startswith(WAITING.encode())
 
 
 def render(rule: Rule) -> str:

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -19,6 +20,8 @@ from kybern.clock import is_from_the_future
 
 BLOCK_SIZE = 512
 DIGEST_SIZE = 32
+# Where `kybern cluster upgrade` saves its snapshots.
+BEFORE_UPGRADE = Path("/var/lib/kybern/before-upgrade")
 
 _CHUNK_SIZE = 1 << 20
 # A valid header is a few dozen bytes.
@@ -152,6 +155,53 @@ def read_header(path: Path) -> SnapshotHeader:
         raise InvalidSnapshotError(f"cannot read {path}: {error.strerror or error}") from error
     except msgspec.MsgspecError as error:
         raise InvalidSnapshotError(f"{path} is not a snapshot that this version knows: {error}") from error
+
+
+def values(path: Path) -> Iterator[tuple[bytes, bytes]]:
+    """Yield each key and value of a file, with those of its history, oldest first. A deletion has an empty value.
+
+    Raises:
+        InvalidSnapshotError: when it cannot be read, or is not a Kybern snapshot.
+    """
+    for frame in _frames(path):
+        yield from ((row[0], row[1]) for row in _rows(frame))
+
+
+def with_values(path: Path, change: Callable[[bytes, bytes], bytes]) -> Iterator[bytes]:
+    """Yield the pieces of a file that has `change(key, value)` for each value. Raises as `values` does."""
+    trailer = ChecksumTrailer()
+    for frame in _frames(path):
+        for row in _rows(frame):
+            row[1] = change(row[0], row[1])
+        encoded = msgspec.msgpack.encode(frame)
+        trailer.add(piece := len(encoded).to_bytes(4, "big") + encoded)
+        yield piece
+    yield trailer.end()
+
+
+def _frames(path: Path) -> Iterator[object]:
+    """The frames of the stream, which `store/mvcc/dump.py` writes."""
+    read_header(path)
+    try:
+        with path.open("rb") as file:
+            frame = None
+            while not (isinstance(frame, list) and frame[:1] == ["end"]):
+                frame = msgspec.msgpack.decode(file.read(int.from_bytes(file.read(4), "big")))
+                yield frame
+    except OSError as error:
+        raise InvalidSnapshotError(f"cannot read {path}: {error.strerror or error}") from error
+    except msgspec.MsgspecError as error:
+        raise InvalidSnapshotError(f"{path} is not a whole snapshot: {error}") from error
+
+
+def _rows(item: object) -> Iterator[list[Any]]:
+    """The records in a frame. Those in the outcomes of the clients' last calls are nested more deeply."""
+    match item:
+        case [bytes(), bytes(), *_] if isinstance(item, list):
+            yield item
+        case list():
+            for inner in item:
+                yield from _rows(inner)
 
 
 def backup_name(member: str, time: datetime, revision: int) -> str:

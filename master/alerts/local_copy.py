@@ -6,6 +6,7 @@ The file is kept with the master's private keys, and is encrypted if Secrets are
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from master.alerts.setup import Setup
 
 log = logging.getLogger(__name__)
 
+FILE = "alerts.copy"
 # This store key selects the encryption key for Secrets. No real object can have this name.
 _AS_IF_STORED_AT = b"/registry/secrets/kube-system/(alerts)"
 
@@ -29,6 +31,14 @@ class Saved(Frozen):
     setup: Setup
     stored: dict[str, Alert]
     unsaved: dict[str, Alert]
+
+
+def encrypt(path: Path, keyring: Keyring) -> None:
+    """Encrypt the file if it was written before Secrets were encrypted. Blocks, and raises OSError."""
+    with contextlib.suppress(FileNotFoundError):
+        data = path.read_bytes()
+        if (sealed := keyring.seal_if_plain(_AS_IF_STORED_AT, data)) != data:
+            atomic_file.write(path, sealed)
 
 
 class LocalCopy:

@@ -11,6 +11,7 @@ from kybern.client.store import StoreClient
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster, MasterConfig
 from kybern.findings import Finding
+from master.alerts import local_copy
 from master.storage.lookup import Lookup
 
 
@@ -41,7 +42,7 @@ class MasterParts:
     @property
     def copy_path(self) -> Path:
         """The path of the local copy of the alerts. The file has secret URLs, so it is kept with the private keys."""
-        return self.config.service_account_key.with_name("alerts.copy")
+        return self.config.service_account_key.with_name(local_copy.FILE)
 
 
 def is_on(cluster: Cluster) -> bool:

@@ -14,9 +14,8 @@ import msgspec
 from kybern import daemon
 from kybern.api import resources
 from kybern.api.types import Node, Secret, decode
-from kybern.client.encrypted import Keyring
+from kybern.client.encrypted import MasterKeyring
 from kybern.clock import SystemClock
-from kybern.config import encryption
 from kybern.config.addresses import split
 from kybern.config.models import Alerts
 from kybern.pb.v1 import alerts_pb2, alerts_pb2_grpc
@@ -41,7 +40,7 @@ _RESTART_SECONDS = 30.0
 async def alerter(parts: MasterParts) -> AsyncIterator[Alerter]:
     """Yield an `Alerter` for this master, not yet running, and close its connections to other masters afterwards."""
     config, others = parts.config, _OtherMasters(parts)
-    keyring = Keyring(encryption.read(config.encryption) if config.encryption else ())
+    keyring = MasterKeyring(config.encryption)
     world = Surroundings(
         config.name,
         parts.store,

@@ -22,6 +22,7 @@ from kybern.api.types.base import decode
 from kybern.bootstrap import health_checks
 from kybern.bootstrap.health_checks import StoreStatus
 from kybern.bootstrap.silent_hosts import unless_off
+from kybern.client.encrypted import Keyring
 from kybern.client.store import StoreClient, StoreRefusedError, StoreUnavailableError, prefix_end
 from kybern.config.addresses import split
 from kybern.config.models import MasterConfig
@@ -64,9 +65,9 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         revoked: RevokedCertificates,
         *,
         in_main: bool = True,
-        encrypts_secrets: bool = False,
+        keyring: Keyring | None = None,
     ) -> None:
-        self._encrypts_secrets = encrypts_secrets
+        self._keyring = keyring or Keyring(())
         self._revoked = revoked
         self._config = config
         self._store = store
@@ -244,8 +245,9 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
             tuple(certificates),
             settings,
             enforced(self._revoked),
-            self._encrypts_secrets,
+            self._keyring.encrypts_secrets,
             knows_makers=True,
+            encryption_keys=self._keyring.names,
         )
 
 

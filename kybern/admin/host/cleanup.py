@@ -19,10 +19,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from kybern import command
-from kybern.admin.host.paths import UPGRADE_SNAPSHOTS
 from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.host_files import COPIES_PATTERN
 from kybern.formats import snapshots, trash
+from kybern.formats.snapshots import BEFORE_UPGRADE
 from kybern.linux import mount_points
 
 _UID = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
@@ -57,7 +57,7 @@ def data_paths(layout: Layout, member: str) -> list[Path]:
     if member and (backups := layout.data / "store-copies").is_dir():
         paths += [Path(backup.file) for backup in snapshots.list_backups(backups, member)]
         paths += _matching(backups, rf"{re.escape(member)}\.epoch")
-    paths += _matching(layout.data / UPGRADE_SNAPSHOTS.name, r"[0-9]{8}T[0-9]{6}Z\.snapshot")
+    paths += _matching(layout.data / BEFORE_UPGRADE.name, r"[0-9]{8}T[0-9]{6}Z\.snapshot")
     return [*paths, *_matching(layout.data / "run", _RUN), *volume_paths(layout), *_needless_entries(layout)]
 
 
@@ -108,7 +108,7 @@ def prune(folder: Path) -> list[Path]:
         "pki",
         "store",
         "store-copies",
-        UPGRADE_SNAPSHOTS.name,
+        BEFORE_UPGRADE.name,
         "node",
         "run",
         f"volumes/{trash.FOLDER}",

@@ -18,7 +18,7 @@ from kybern.admin import manual
 from kybern.bootstrap import bundles
 from kybern.bootstrap.certificates import ENCRYPTION_FILE
 from kybern.config import encryption
-from kybern.config.encryption import Key, Rule
+from kybern.config.encryption import Rule
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig
 from kybern.errors import UserError
@@ -92,8 +92,7 @@ def plan(states: Mapping[str, EncryptionState], secret: bytes, *, rotate: bool) 
         return []
     new_key = next((key for key in keys if key.name in pending), None)
     if new_key is None:
-        names = (f"key{number}" for number in range(len(keys) + 1, 2 * len(keys) + 2))
-        new_key = Key("secretbox", next(name for name in names if all(key.name != name for key in keys)), secret)
+        new_key = encryption.new_key(secret)
         keys = (*keys, new_key)
     (covered,) = resources
     # In the first round, each master gets the new key and keeps its writing key. A single master needs no such round,

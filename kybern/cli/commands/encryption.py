@@ -1,49 +1,24 @@
-"""`kybern encryption`: switches encryption in the store on, and rewrites stored objects with the current key."""
+"""`kybern encryption`: counts the stored objects by their key, and rewrites them with the current key."""
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from typing import Annotated
 
 import msgspec
 import typer
 
-from kybern.admin import manual
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.admin.store.reencryption import RewriteSummary, scan_store
-from kybern.bootstrap import bundles
+from kybern.admin.store.encryption import scan_store
 from kybern.bootstrap.bundles import load_config
-from kybern.bootstrap.certificates import ENCRYPTION_FILE
 from kybern.cli.util.console import run_with_spinner
-from kybern.cli.util.options import FolderOption, ReadOnlyFolderOption
+from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import Output, OutputOption
-from kybern.config import encryption as keys
+from kybern.client.reencryption import RewriteSummary
 from kybern.config.models import MasterConfig
 from kybern.errors import UserError
 
-encryption = typer.Typer(help="Encrypt data in the store.", no_args_is_help=True)
-
-
-@encryption.command()
-def enable(folder: FolderOption = CONFIG_DIR) -> None:
-    """Create a key for Secrets and add it to this master's configuration. Nothing is encrypted yet."""
-    config = _master_config(folder)
-    path = folder.absolute() / ENCRYPTION_FILE
-    if config.encryption is not None or path.exists():
-        raise UserError(
-            f"{config.encryption or path} already exists", "`kybern cluster encrypt --rotate` replaces the key"
-        )
-    updated = msgspec.structs.replace(config, encryption=path)  # type: ignore[type-var] # it is a struct
-    text = keys.example("key1", os.urandom(32))
-    files = {ENCRYPTION_FILE: text.encode(), "master.yaml": bundles.edit_config(folder / "master.yaml", updated)}
-    bundles.write(folder, files, force=True)
-    typer.echo(f"{path} has a new key. Back it up separately from the store: Secrets cannot be read without it.")
-    typer.echo("Next:")
-    typer.echo("  systemctl restart kybern-master")
-    typer.echo("  kybern encryption rewrite")
-    steps = manual.page("reference/on-a-server.md")
-    typer.echo(f"If there are other masters, read {steps} first: they all need the key beforehand.")
+encryption = typer.Typer(help="Show and renew the encryption of the data in the store.", no_args_is_help=True)
 
 
 @encryption.command()
@@ -57,7 +32,10 @@ def rewrite(
     folder: ReadOnlyFolderOption = CONFIG_DIR,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be written.")] = False,
 ) -> None:
-    """Rewrite what is stored in plain text, or with a key other than the first in the configuration."""
+    """Rewrite what is stored in plain text, or with a key other than the first in the configuration.
+
+    The masters then remove the old values from the store's history and files, and encrypt their own snapshots.
+    """
     summary = run_with_spinner("writing", scan_store(_master_config(folder), rewrite=not dry_run))
     _print_summary(summary)
     typer.echo(f"{summary.rewritten} objects {'would be' if dry_run else 'were'} rewritten.")

@@ -14,11 +14,11 @@ from collections.abc import Callable, Collection, Sequence
 from kybern import reasons
 from kybern.admin.fleet.connection.shell import PYTHON, HostError, Shell, showing_progress
 from kybern.admin.fleet.upgrades.package import Wheel
-from kybern.admin.host.paths import UPGRADE_SNAPSHOTS
 from kybern.admin.host.status_report import ClusterStatus, describe_outages
 from kybern.admin.reporting import Report
 from kybern.errors import UserError
 from kybern.findings import Severity
+from kybern.formats.snapshots import BEFORE_UPGRADE
 from kybern.pki import utc_now
 
 _KEPT_SNAPSHOTS = 2
@@ -65,9 +65,9 @@ async def take_snapshot(master: Shell, report: Report) -> None:
     Raises:
         UserError: when it cannot be saved.
     """
-    file = f"{UPGRADE_SNAPSHOTS}/{utc_now():%Y%m%dT%H%M%SZ}.snapshot"
-    script = f"""install -d -m 700 {UPGRADE_SNAPSHOTS}; kybern store snapshot save {file}
-        ls -r {UPGRADE_SNAPSHOTS}/*.snapshot | grep -vxF {file} | tail -n +{_KEPT_SNAPSHOTS} | xargs -r rm"""
+    file = f"{BEFORE_UPGRADE}/{utc_now():%Y%m%dT%H%M%SZ}.snapshot"
+    script = f"""install -d -m 700 {BEFORE_UPGRADE}; kybern store snapshot save {file}
+        ls -r {BEFORE_UPGRADE}/*.snapshot | grep -vxF {file} | tail -n +{_KEPT_SNAPSHOTS} | xargs -r rm"""
     report(f"{master.name}: saving a snapshot of the store as {file}")
     try:
         await master.change(script, report)

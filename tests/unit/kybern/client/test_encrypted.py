@@ -9,11 +9,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from kybern.admin.store.reencryption import reencrypt
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.client.encrypted import EncryptedStore, Keyring, problem
 from kybern.client.memory_store import MemoryStore
+from kybern.client.reencryption import reencrypt
 from kybern.client.store import Delete, Put, prefix_end
 from kybern.config.encryption import example, read
 from kybern.daemon import StartupError

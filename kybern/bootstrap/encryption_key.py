@@ -1,0 +1,74 @@
+"""Legacy (0.6.0): gives the masters of an unencrypted cluster one key. Writes `master.yaml` and the encryption file.
+
+Each master derives the key at its start from the key of service account tokens, which all masters have. So they agree
+without SSH and in any order. A master only reads with that key, until `master.encryption.keeper` has seen that all do.
+"""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+from kybern import atomic_file
+from kybern.bootstrap import bundles
+from kybern.bootstrap.certificates import ENCRYPTION_FILE
+from kybern.config import encryption
+from kybern.config.encryption import Key, Rule
+from kybern.config.models import MasterConfig
+from kybern.daemon import StartupError
+from kybern.errors import UserError
+from kybern.struct import replace
+
+log = logging.getLogger(__name__)
+
+
+def provide(config_file: Path, config: MasterConfig) -> MasterConfig:
+    """Return a master's configuration with an encryption file. One that it names already stays as it is.
+
+    A failure is only logged: this master then lacks the key, so no master writes with it.
+    """
+    if config.encryption is not None or "apiserver" not in config.components:
+        return config
+    folder = config_file.absolute().parent
+    path = folder / ENCRYPTION_FILE
+    try:
+        # Data may be encrypted with the keys of a file that `master.yaml` no longer names.
+        rules = encryption.read(path) if path.exists() else (encryption.for_secrets(_derived(config)),)
+        if len(rules) == 1 and rules[0].keys:
+            text = encryption.WAITING + encryption.render(Rule(rules[0].resources, None, rules[0].keys))
+            bundles.write(folder, {ENCRYPTION_FILE: text.encode()}, force=True)
+        provided: MasterConfig = replace(config, encryption=path)
+        bundles.write(folder, {config_file.name: bundles.edit_config(config_file, provided)}, force=True)
+    except (OSError, StartupError, UserError) as error:
+        log.warning("Secrets stay unencrypted, because this master cannot keep a key: %s", error)
+        return config
+    return provided
+
+
+def _derived(config: MasterConfig) -> Key:
+    # Versions must agree on this result: the masters of one cluster may get their keys from different ones.
+    derivation = HKDF(hashes.SHA256(), 32, None, b"kybern first encryption key")
+    return encryption.new_key(derivation.derive(config.service_account_key.read_bytes()))
+
+
+def waiting_key(path: Path) -> Key | None:
+    """The key with which this master is to write once all masters read with it; None if there is none.
+
+    Raises:
+        OSError, StartupError: when the file cannot be read.
+    """
+    match encryption.read(path) if encryption.is_waiting(path) else ():
+        case [Rule(writing=None, keys=[key, *_])]:
+            return key
+        case _:
+            return None
+
+
+def begin_writing(path: Path, key: Key) -> None:
+    """Make the waiting key the one that encrypts, unless the file has changed. Raises as `waiting_key` does."""
+    if waiting_key(path) == key:
+        (rule,) = encryption.read(path)
+        atomic_file.write(path.resolve(), encryption.render(Rule(rule.resources, key, rule.keys)).encode())

@@ -106,6 +106,14 @@ def cluster_id(ca: x509.Certificate) -> str:
     return hashlib.sha256(key).hexdigest()[:32]
 
 
+def own_cluster_id(pem: bytes) -> str:
+    """The `cluster_id` of a PEM file's first CA; empty if it has none. Later CAs in the file may be the user's own."""
+    try:
+        return cluster_id(x509.load_pem_x509_certificate(pem))
+    except ValueError:
+        return ""
+
+
 def cluster_ids(pem: bytes) -> frozenset[str]:
     """The `cluster_id` of each CA in a PEM file; empty if the file holds no certificates."""
     try:

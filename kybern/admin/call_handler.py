@@ -15,21 +15,31 @@ from typing import Any, cast, get_args
 
 import msgspec
 
+from kybern import pki
+from kybern.admin import saved_keys
 from kybern.admin.host import authorized_keys, join_tokens
 from kybern.admin.host.calls import Ability, Call, Listing, Lists, LogPosition
 from kybern.admin.host.paths import DATA_DIR
 from kybern.admin.host.store_membership import require_no_majority
 from kybern.admin.host.systemd import service_manager
 from kybern.admin.keys import on_master
+from kybern.admin.saved_keys import Keys
 from kybern.admin.store import local_member
+from kybern.admin.store.encryption import until_encrypted
 from kybern.api.errors import StatusError
+from kybern.backups.errors import BackupError
+from kybern.bootstrap.bundles import CA_FILE
+from kybern.bootstrap.certificates import KUBECONFIG_FILE
 from kybern.bootstrap.cluster_file import Layout
 from kybern.client.kubeconfig import KubeconfigError, read_access
+from kybern.client.objects import ObjectsClient
 from kybern.client.rest import Api
+from kybern.config import encryption
 from kybern.config.loading import load
-from kybern.config.models import StoreConfig
+from kybern.config.models import MasterConfig, StoreConfig
 from kybern.errors import UserError
 from kybern.host import dns_library
+from kybern.struct import replace
 
 CALLS = frozenset({*get_args(Call), *get_args(on_master.Step)})
 # The caller deletes the join token after use. This expiry covers a caller that is killed first.
@@ -61,9 +71,24 @@ async def answer(folder: Path, call: str, argument: bytes) -> object:
             result = dns_library.missing(msgspec.json.decode(argument, type=str))
         case "ssh-keys":
             result = await asyncio.to_thread(authorized_keys.take_out, msgspec.json.decode(argument, type=list[str]))
+        case "keys":
+            result = await _keys(folder, msgspec.json.decode(argument, type=str))
+        case "until-encrypted":
+            result = await until_encrypted(load(folder / "master.yaml", MasterConfig))
         case _:
             result = await on_master.perform(folder, cast("on_master.Step", call), argument)
     return result
+
+
+async def _keys(folder: Path, context: str) -> Keys:
+    """Read this master's encryption keys, and ask its API for the backups' password."""
+    own = encryption.keys_in(load(folder / "master.yaml", MasterConfig).encryption)
+    try:
+        keys = await saved_keys.of_cluster(ObjectsClient(read_access([folder / KUBECONFIG_FILE], context)))
+    except (KubeconfigError, BackupError) as error:
+        raise UserError(str(error)) from error
+    # A new cluster may not have published its CA yet.
+    return replace(keys, ca_id=pki.own_cluster_id((folder / CA_FILE).read_bytes()), encryption=own)
 
 
 async def _lists(listing: Listing) -> Lists:

@@ -97,6 +97,11 @@ def read(path: Path) -> tuple[Rule, ...]:
         raise StartupError(f"the configuration {path} is not valid: {error}") from error
 
 
+def keys_in(path: Path | None) -> tuple[Key, ...]:
+    """The keys of all rules of a file, or none without a file. Raises as `read` does."""
+    return tuple(key for rule in (read(path) if path is not None else ()) for key in rule.keys)
+
+
 def _rule(rule: _Rule, where: str) -> Rule:
     if not rule.resources or not rule.providers:
         raise ValueError(f"{where} needs resources and providers")

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from kybern.admin.fleet import maintenance, up
-from kybern.admin.fleet.access import kubeconfig, masters
+from kybern.admin.fleet.access import keys, kubeconfig, masters
 from kybern.admin.fleet.connection import calling
 from kybern.admin.fleet.connection.shell import HostError, Shell, on_all
 from kybern.admin.fleet.connection.ssh import Connections
@@ -26,7 +26,6 @@ from kybern.admin.fleet.removal import remote_reset, volumes
 from kybern.admin.fleet.upkeep import environment_repair
 from kybern.admin.reporting import Report
 from kybern.api.helpers.volume_binding import host_path_of
-from kybern.api.records.backups.volume_backups import KEEP_PASSWORD
 from kybern.errors import UserError
 from kybern.formats.trash import FOLDER, RECORD, Removal
 from kybern.struct import replace
@@ -72,7 +71,6 @@ async def destroy(ending: Options, request: up.Request, connections: Connections
             raise UserError(problem, "run `kybern cluster upgrade` first")
     warning = [
         f"The cluster {desired.name} and all of its objects will be deleted. Its backups stay.",
-        *(KEEP_PASSWORD.splitlines() if fleet.masters else ()),
         f"These machines will be reset: {', '.join(f'{m.name} ({m.host.ssh})' for m in doomed)}.",
         *(["Kybern will be uninstalled from them."] if ending.uninstall else ()),
         *(f"{name} does not answer, and will not be reset." for name in connections.failures),
@@ -82,6 +80,8 @@ async def destroy(ending: Options, request: up.Request, connections: Connections
         for line in (*warning, "Nothing was changed."):
             report(line)
         return
+    if fleet.masters:
+        await keys.save(shells[fleet.masters[0].name], desired, request.kubeconfigs, report)
     ending.confirm(warning)
     # The id is saved before the first reset, so that a second run knows the cluster even when no master is left.
     inventory.save(request.file, desired := replace(desired, id=cluster_id))

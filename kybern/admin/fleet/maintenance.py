@@ -14,15 +14,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from urllib.parse import urlsplit
 
 import msgspec
 
 from kybern.admin.fleet import up
-from kybern.admin.fleet.access import kubeconfig, masters
+from kybern.admin.fleet.access import keys, kubeconfig, masters
 from kybern.admin.fleet.access.credentials import revoke_machine
+from kybern.admin.fleet.connection import calling
 from kybern.admin.fleet.connection.shell import PYTHON_CHANGED, HostError, Shell, on_all
 from kybern.admin.fleet.connection.ssh import Connections
 from kybern.admin.fleet.planning import facts, inventory, plan, record
@@ -199,6 +201,8 @@ class Upgrade:
 async def upgrade(choice: Upgrade, request: up.Request, connections: Connections, report: Report) -> None:
     """Upgrade every machine to the chosen version, masters first. Machines that have the version are skipped.
 
+    It ends when the masters have encrypted the store, and the keys are saved on this computer.
+
     Raises:
         UserError: when the cluster is not fit for an upgrade, or a machine fails and is rolled back.
     """
@@ -218,8 +222,11 @@ async def upgrade(choice: Upgrade, request: up.Request, connections: Connections
         )
         fleet = await gather_fleet(request.inventory, shells, report)
         order = upgrade_order(fleet, target, allow_downgrade=choice.allow_downgrade)
+    first = shells[min(m.name for m in fleet.masters)]
     if not order:
         report(f"Every machine has Kybern {target}{'' if broken else '; nothing was changed'}.")
+        if not request.dry_run:
+            await _finish_encryption(first, request, report)
         return
     for machine in order:
         report(f"{machine.name}: from {machine.facts.version} to {target}")
@@ -240,10 +247,31 @@ async def upgrade(choice: Upgrade, request: up.Request, connections: Connections
     # the old version, and would push the usable one out, since only the newest are kept.
     upgrades_all_masters = all(m in order for m in fleet.masters)
     if choice.snapshot and upgrades_all_masters and not _is_resumed(fleet.masters, target, state):
-        await rolling_upgrade.take_snapshot(shells[min(m.name for m in fleet.masters)], report)
-    await rolling_upgrade.upgrade([shells[m.name] for m in order], wheel, report, drain=choice.drain)
+        await rolling_upgrade.take_snapshot(first, report)
+
+    around = partial(_saving_keys, {m.name: shells[m.name] for m in fleet.masters}, request, report)
+    await rolling_upgrade.upgrade([shells[m.name] for m in order], wheel, report, around, drain=choice.drain)
     for line in up.unlisted(state, shells, request.file):
         report(f"{line} Until then it keeps its version.")
+    await _finish_encryption(first, request, report)
+
+
+@contextlib.asynccontextmanager
+async def _saving_keys(
+    on_masters: Mapping[str, Shell], request: up.Request, report: Report, name: str
+) -> AsyncIterator[None]:
+    """Save a master's keys after its upgrade. It begins to use them even if a node's upgrade then fails."""
+    yield
+    if name in on_masters and await calling.abilities(on_masters[name], "keys"):
+        await keys.save(on_masters[name], request.inventory, request.kubeconfigs, report)
+
+
+async def _finish_encryption(master: Shell, request: up.Request, report: Report) -> None:
+    """Save the keys, and wait until the masters have encrypted the store. After a downgrade, they would not."""
+    if await calling.abilities(master, "keys"):
+        await keys.save(master, request.inventory, request.kubeconfigs, report)
+        if await calling.ask(master, "until-encrypted", bool):
+            report("The Secrets are encrypted, in the store and in the masters' snapshots.")
 
 
 def _is_resumed(machines: Sequence[Machine], target: str, state: ClusterStatus) -> bool:

@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from kybern import atomic_file
+from kybern.admin.backups.passwords import Passwords
 from kybern.admin.fleet import maintenance, up
 from kybern.admin.fleet.access import kubeconfig, masters
 from kybern.admin.fleet.connection import ssh
@@ -38,7 +39,7 @@ class Restore:
     """The options of `kybern cluster restore`. `credentials` are the data of the backup destination's Secret."""
 
     destination: str
-    password: str = field(repr=False)
+    passwords: Passwords
     credentials: Mapping[str, bytes] = field(repr=False)
     backup: str = ""
     takes_over: bool = False
@@ -138,7 +139,10 @@ async def _restore_first(
     # Only the first machine is installed here, so that a wrong password leaves the other machines untouched.
     await up.act([Step(Action.INSTALL, init.machine)], wanted, shells, first, report)
     files = {f"credentials/{key}": value for key, value in choice.credentials.items()}
-    files["password"] = choice.password.encode()
+    listing = ["kybern", "backup", "restore", "--list", "--password-file=password", "--credentials=credentials"]
+    attempt = f"mkdir -p credentials; {shlex.join([*listing, '--', choice.destination])}"
+    password = await choice.passwords.choose(lambda text: first.ask(attempt, {**files, "password": text.encode()}))
+    files["password"] = password.encode()
     await first.change(script(choice, init, len(machines)), report, files, verbose=True)
     await masters.until_serving(first, {name: ("store", "master")})
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from kybern.admin.fleet.access import kubeconfig, masters
+from kybern.admin.fleet.access import keys, kubeconfig, masters
 from kybern.admin.fleet.access.credentials import is_job, laptop_token
 from kybern.admin.fleet.connection.shell import BusyError, HostError, Shell, on_all
 from kybern.admin.fleet.connection.ssh import Connections, Destination, UnreachableError
@@ -220,6 +220,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     new_record = await _record(request, wanted, to_apply, members, shells, report)
     for line in (*_outcome(request, new_record, changed=changed), *unlisted(state, shells, request.file)):
         report(line)
+    await keys.save(shells[guide.name], wanted, request.kubeconfigs, report)
     await update_kubeconfig(request.kubeconfigs, wanted.name, machines, planned.addresses, shells, report)
 
 

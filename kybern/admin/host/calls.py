@@ -27,9 +27,14 @@ Call = Literal[
     "missing-dns-packages",
     # Takes the fingerprints of the SSH keys to remove, if any, and gives what `authorized_keys.take_out` returns.
     "ssh-keys",
+    # Takes the master's own context in its kubeconfig, and gives `saved_keys.Keys`.
+    "keys",
+    # Waits until the masters have encrypted the store and purged it. Gives false if a user has chosen plain text.
+    "until-encrypted",
 ]
-# The features that a machine's version may lack: `kybern reset`, two of its options, and `kybern user`.
-Ability = Literal["reset", "drain-only", "keep-volumes", "users"]
+# The features that a machine's version may lack: `kybern reset`, two of its options, `kybern user`, and the last
+# two calls.
+Ability = Literal["reset", "drain-only", "keep-volumes", "users", "keys"]
 
 
 class Listing(Frozen):

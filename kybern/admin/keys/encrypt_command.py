@@ -1,4 +1,4 @@
-"""`kybern cluster encrypt`: switches encryption on, or rotates its key, on all masters.
+"""`kybern cluster encrypt`: rotates the encryption key on all masters, or gives one to masters that share none.
 
 This is the encryption at rest of Secrets and other objects in the store. The command runs on the user's computer, and
 reaches the masters over SSH; `kybern cluster lock-out` calls it too. `encryption_files.plan` orders the steps: the
@@ -10,24 +10,25 @@ from __future__ import annotations
 
 import secrets
 
-from kybern.admin.fleet import maintenance
-from kybern.admin.fleet.access import masters
+from kybern.admin.fleet import maintenance, up
+from kybern.admin.fleet.access import keys, masters
 from kybern.admin.fleet.connection.shell import on_all
 from kybern.admin.fleet.connection.ssh import Connections
-from kybern.admin.fleet.planning.inventory import Inventory
 from kybern.admin.fleet.upgrades import rolling_upgrade
 from kybern.admin.keys import encryption_files, remote
 from kybern.admin.keys.encryption_files import EncryptionState
 from kybern.admin.reporting import Report
 
 
-async def encrypt(inventory: Inventory, connections: Connections, report: Report, *, rotate: bool) -> None:
+async def encrypt(request: up.Request, connections: Connections, report: Report, *, rotate: bool) -> None:
     """Give all masters the same encryption key and re-encrypt the store with it, or finish an interrupted run.
 
     Raises:
         UserError: when a master cannot take part, or a step fails.
     """
-    shells = remote.all_masters(await maintenance.gather_fleet(inventory, connections.shells, report), connections)
+    shells = remote.all_masters(
+        await maintenance.gather_fleet(request.inventory, connections.shells, report), connections
+    )
     rolling_upgrade.require_no_reboots(await masters.status(shells[0]))
     states = await on_all(remote.ask(shell, "read-encryption", EncryptionState) for shell in shells)
     by_name = {shell.name: state for shell, state in zip(shells, states, strict=True)}
@@ -35,13 +36,16 @@ async def encrypt(inventory: Inventory, connections: Connections, report: Report
     if not steps:
         report("Encryption is on already; nothing was changed. --rotate replaces its key.")
         await shells[0].change("kybern encryption status", report, verbose=True)
+        await keys.save(shells[0], request.inventory, request.kubeconfigs, report)
         return
-    for name, state in steps:
+    for number, (name, state) in enumerate(steps):
         writes = state.rule.writing is not None and state.rule.writing.name == state.pending
         report(f"{name}: restarting, to {'write' if writes else 'read'} with {state.pending}")
         await remote.change(connections.shells[name], "write-encryption", state, report)
+        if not number:
+            await keys.save(connections.shells[name], request.inventory, request.kubeconfigs, report)
     await shells[0].change("kybern encryption rewrite", report, verbose=True)
     # A state without `pending` removes the masters' marks of an unfinished run, and causes no restart.
     final = steps[-1][1]
     await on_all(remote.change(shell, "write-encryption", EncryptionState(final.rule), report) for shell in shells)
-    report(f"All masters encrypt with {final.pending}. Backups of the cluster have the key, but snapshots do not.")
+    report(f"All masters encrypt with {final.pending}.")

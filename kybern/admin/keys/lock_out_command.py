@@ -18,7 +18,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from kybern.admin.fleet import maintenance, up
-from kybern.admin.fleet.access import credentials, kubeconfig, masters
+from kybern.admin.fleet.access import credentials, keys, kubeconfig, masters
 from kybern.admin.fleet.connection import lock
 from kybern.admin.fleet.connection.shell import HostError, Shell, on_all
 from kybern.admin.fleet.connection.ssh import Connections
@@ -40,7 +40,7 @@ _HEADINGS = {
     Stage.USERS: "Removing the user, and revoking the shared key",
     Stage.HOLD_BACKUPS: "Holding the backups",
     Stage.REPLACE_CAS: "Replacing the CAs",
-    Stage.ENCRYPTION_KEY: "Replacing the encryption key, if there is one",
+    Stage.ENCRYPTION_KEY: "Replacing the encryption key",
     Stage.BACKUP_PASSWORD: "Changing the backups' password",
 }
 _WARNING = (
@@ -103,9 +103,8 @@ def remaining_work(record: LockOut, renewals: Sequence[str]) -> list[str]:
             [
                 f"Backups are held, because the thief may be able to read {', '.join(sorted(record.destinations))}.",
                 "Revoke the keys of a bucket or an SFTP server, and put new ones into the Secret with the credentials.",
-                "Then set a new, empty destination, keep the new password outside the cluster, and back up:",
+                "Then set a new, empty destination, and back up:",
                 "  kybern config set volume_backup.destination=NEW",
-                "  kybern backup password",
                 "  kybern backup run",
             ]
         )
@@ -153,13 +152,13 @@ class _Run:
             # Revision 0 is a new lock-out. A run that continues one needs no arguments.
             if not record.revision:
                 theft.check_complete()
-            keys = {key.fingerprint: key for key in (ssh_keys.chosen(name, known) for name in theft.ssh_keys)}
+            chosen = {key.fingerprint: key for key in (ssh_keys.chosen(name, known) for name in theft.ssh_keys)}
             new_users = [name for name in dict.fromkeys(theft.users) if name not in record.users]
             await self._check_users(new_users)
         except UserError:
             await self._show_choices(keys_by_machine)
             raise
-        new_keys = [key for key in keys.values() if all(key.fingerprint != old.fingerprint for old in record.keys)]
+        new_keys = [key for key in chosen.values() if all(key.fingerprint != old.fingerprint for old in record.keys)]
         record = replace(record, users=(*record.users, *new_users), keys=(*record.keys, *new_keys))
         ssh_keys.check_not_own([key.fingerprint for key in record.keys], self._shells.values())
         if record == self._record:
@@ -244,12 +243,13 @@ class _Run:
             self._announce(Stage.ENCRYPTION_KEY)
             states = await on_all(remote.ask(shell, "read-encryption", EncryptionState) for shell in self.masters)
             if any(state.rule.writing or state.pending for state in states):
-                await encrypt_command.encrypt(self._request.inventory, self._connections, self._indented, rotate=True)
+                await encrypt_command.encrypt(self._request, self._connections, self._indented, rotate=True)
             await self._save(stage=Stage.BACKUP_PASSWORD)
         if self._record.stage is Stage.BACKUP_PASSWORD:
             self._announce(Stage.BACKUP_PASSWORD)
             if await self._hold_backups():
                 await self._change_password()
+                await keys.save(self.masters[0], self._request.inventory, self._request.kubeconfigs, self._indented)
             await remote.ask(self.masters[0], "narrow-hold", type(None), self._record.destinations)
             await self._save(stage=Stage.WAITING)
 

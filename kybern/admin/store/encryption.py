@@ -53,7 +53,7 @@ async def until_encrypted(config: MasterConfig) -> bool:
         if not await until(is_rewritten, timeout=_TIMEOUT, every=_POLL_INTERVAL):
             raise UserError(
                 "the Secrets are not encrypted yet, because a master is down, is not upgraded or has other keys",
-                "`kybern cluster status` shows the masters; if they are well, `kybern cluster encrypt` gives them one key",
+                "see `kybern cluster status`; if the masters are well, `kybern cluster encrypt` gives them one key",
             )
         await _until_purged(store, config.name)
         return True

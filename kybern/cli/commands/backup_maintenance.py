@@ -31,6 +31,7 @@ from kybern.api.types import Object, Secret, decode
 from kybern.backups import keys
 from kybern.backups.consistency import NOT_CONSISTENT, NOT_ONE_MOMENT
 from kybern.backups.destination import CLUSTER, IMAGES, OWNER
+from kybern.cli.util.backup_password import save_password
 from kybern.cli.util.claims import TimeoutOption, run_requests, tell
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption
@@ -185,7 +186,7 @@ def password(
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """Print the password of all backups, or change it. Keep a copy outside the cluster.
+    """Print the password of all backups, or change it. It is also saved beside your kubeconfig.
 
     The cluster finishes a change by itself if the command or a master is interrupted.
     """
@@ -199,8 +200,10 @@ def password(
             # The master says what is wrong, or makes the first password.
             await backup_requests.overview(api)
             secret = await read_password_secret(api)
+        # A new password is saved first, because the cluster goes on with the change even if this command is killed.
+        is_unsaved = await save_password(api, kubeconfig, folder, new=text if change else "")
         if change:
-            await _change(api, secret, text, lost=lost)
+            await _change(api, secret, text, lost=lost, is_unsaved=is_unsaved)
         elif secret is not None:
             typer.echo(keys.password_of(secret).text)
 
@@ -349,9 +352,9 @@ def _own_password(file: Path) -> str:
     return text
 
 
-async def _change(api: ObjectsClient, secret: Secret | None, text: str, *, lost: bool) -> None:
+async def _change(api: ObjectsClient, secret: Secret | None, text: str, *, lost: bool, is_unsaved: bool) -> None:
     overview = await store_password(api, secret, text, lost=lost)
-    typer.echo("The new password follows. Keep a copy outside the cluster.", err=True)
+    typer.echo(f"The new password follows.{' Keep a copy outside the cluster.' if is_unsaved else ''}", err=True)
     typer.echo(text)
     if overview is None:
         typer.echo("It opens no earlier backup: set a new, empty destination.", err=True)

@@ -14,6 +14,7 @@ from typing import Annotated
 import typer
 
 from kybern.admin.backups.backup_requests import take_over
+from kybern.admin.backups.passwords import Passwords
 from kybern.admin.backups.restoring import cluster, namespace, progress
 from kybern.admin.backups.restoring.api_access import api_answers, read_system_secret, wait_for_record
 from kybern.admin.backups.restoring.namespace_plan import Choice
@@ -35,8 +36,9 @@ from kybern.cli.util.backup_access import (
     CredentialsOption,
     PasswordFileOption,
     check_destination,
+    open_source,
+    passwords_for,
     read_credentials,
-    read_password,
 )
 from kybern.cli.util.host_setup import join_instructions, set_up_master
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
@@ -48,7 +50,6 @@ from kybern.config.models import VolumeBackup
 from kybern.errors import UserError
 from kybern.formatting import printable
 from kybern.formatting import size as format_size
-from kybern.host.restic import provide_restic
 
 # The options that only one kind of restore has, by parameter.
 _FOR_CLUSTER = {
@@ -72,8 +73,9 @@ class _Given:
     password_file: Path | None
     credentials: Path | None
     cache: Path
+    kubeconfig: Path | None
 
-    def source(self, password: str = "", credentials: dict[str, bytes] | None = None) -> Source:
+    async def source(self, password: str = "", credentials: dict[str, bytes] | None = None) -> Source:
         """Open the destination. The given password and credentials are defaults, which the user's options override."""
         try:
             check_destination(self.location)
@@ -83,9 +85,11 @@ class _Given:
                 raise UserError(str(error), hint) from error
             raise
         credentials = read_credentials(self.location, self.credentials, credentials)
-        password = read_password(self.password_file, password)
-        provide_restic(lambda line: typer.echo(line, err=True))
-        return Source(self.location, password, credentials, self.cache)
+        if password.strip() and self.password_file is None:
+            passwords = Passwords([password.strip()])
+        else:
+            passwords = passwords_for(self.location, self.password_file, self.kubeconfig)
+        return await open_source(self.location, passwords, credentials, self.cache)
 
 
 def restore(
@@ -158,9 +162,9 @@ def restore(
         raise UserError("DESTINATION is missing", hint + own)
     layout = Layout(folder.absolute(), data.absolute())
     with _as_user_error(), tempfile.TemporaryDirectory(prefix="kybern-restore-") as cache:
-        given = _Given(destination.rstrip("/"), password_file, credentials, Path(cache))
+        given = _Given(destination.rstrip("/"), password_file, credentials, Path(cache), kubeconfig)
         if list_only:
-            asyncio.run(_list(given.source()))
+            asyncio.run(_list(asyncio.run(given.source())))
         elif source_namespace:
             api = ObjectsClient(load_access(kubeconfig, kube_context, layout.folder))
             choice = Choice(
@@ -173,7 +177,7 @@ def restore(
             if fresh := not cluster.is_prepared(layout):
                 own_name, own_address = check_name("--name", name or host_name()), address or default_address()
                 master = cluster.FirstMaster(layout, own_name, own_address, endpoint, min_nodes)
-                asyncio.run(cluster.prepare(given.source(), backup, master, _tell))
+                asyncio.run(cluster.prepare(asyncio.run(given.source()), backup, master, _tell))
             daemons = set_up_master(layout, node=node, api_address=api_address)
             if start:
                 _complete(layout, daemons, backup, takes_over=takes_over, fresh=fresh, tokens=tokens)
@@ -249,13 +253,13 @@ async def _restore_namespace(api: ObjectsClient, given: _Given, choice: Choice) 
         if not (given.location or location):
             raise UserError("DESTINATION is missing, and this cluster has none of its own")
         if foreign := given.location not in ("", location):
-            source = given.source()
+            source = await given.source()
         else:
             password = (await read_system_secret(api, PASSWORD_SECRET)).get("password", b"").decode(errors="replace")
             credentials = await read_system_secret(
                 api, own.get("credentials_secret", VolumeBackup().credentials_secret)
             )
-            source = _Given(location, given.password_file, given.credentials, given.cache).source(password, credentials)
+            source = await replace(given, location=location).source(password, credentials)
             foreign = source.password != password.strip()
         failures = await namespace.restore(api, source, replace(choice, foreign=foreign), _tell)
         if choice.dry_run:

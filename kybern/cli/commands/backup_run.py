@@ -7,7 +7,7 @@ import typer
 from kybern.admin.backups.full_backup import back_up_everything
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.volumes.volume_requests import VolumeRequests
-from kybern.api.records.backups import volume_backups
+from kybern.cli.util.backup_password import save_or_remind
 from kybern.cli.util.claims import TimeoutOption, run_requests, tell
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption
 from kybern.cli.util.options import ReadOnlyFolderOption
@@ -29,6 +29,6 @@ def run(
     async def back_up(requests: VolumeRequests) -> None:
         if failed := await back_up_everything(requests.api, lambda line: typer.echo(printable(line)), tell):
             raise UserError(f"not backed up: {', '.join(failed)}")
-        typer.echo(volume_backups.KEEP_PASSWORD)
+        await save_or_remind(requests.api, kubeconfig, folder)
 
     run_requests(back_up, "", kubeconfig, context, folder, timeout)

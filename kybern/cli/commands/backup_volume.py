@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Annotated
@@ -12,13 +11,12 @@ import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.volumes.volume_requests import VolumeRequests
-from kybern.api.errors import StatusError
 from kybern.api.helpers.volume_binding import StorageObject
-from kybern.api.kinds.authorization import SELF_SUBJECT_ACCESS_REVIEWS
 from kybern.api.records.backups import volume_backups, volume_transfers
 from kybern.api.records.backups.volume_backups import Backup
 from kybern.backups import consistency
 from kybern.claims.whereabouts import Copy, Place
+from kybern.cli.util.backup_password import save_or_remind
 from kybern.cli.util.claims import (
     ClaimsArgument,
     TimeoutOption,
@@ -34,7 +32,6 @@ from kybern.cli.util.claims import (
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, render
-from kybern.client.objects import ObjectsClient, path
 from kybern.duration import format_age
 from kybern.errors import UserError
 from kybern.formatting import printable, several
@@ -64,7 +61,7 @@ def run_backup(
         moments: set[str] = set()
         for name in await existing_claims(requests, claims):
             print_results("backup", {name: await requests.back_up(name, moments, init=init)})
-        await _remind_of_password(requests.api)
+        await save_or_remind(requests.api, kubeconfig, folder)
 
     run_requests(run, namespace, kubeconfig, context, folder, timeout, claims=claims)
 
@@ -89,7 +86,6 @@ def list_backups(
         typer.echo(_table(backups) if backups else f"no backups in namespace {requests.namespace}")
         for note in _notes([c for c in await requests.claims() if only in ("", c.name)], backups):
             tell(note)
-        await _remind_of_password(requests.api)
 
     run_requests(run, namespace, kubeconfig, context, folder, claims=[claim])
 
@@ -152,17 +148,6 @@ def restore(
         print_results("restore", await requests.run_together(fields, documents))
 
     run_requests(run, namespace, kubeconfig, context, folder, timeout, claims=claims, creates=True)
-
-
-async def _remind_of_password(api: ObjectsClient) -> None:
-    """A user with rights in one namespace cannot read the password, so the advice is not for that user."""
-    secret = {"verb": "get", "resource": "secrets", "namespace": "kube-system", "name": volume_backups.PASSWORD_SECRET}
-    review = msgspec.json.encode({"spec": {"resourceAttributes": secret}})
-    with contextlib.suppress(StatusError):
-        answer = await api.ask("POST", path(SELF_SUBJECT_ACCESS_REVIEWS), {}, review)
-        if not msgspec.json.decode(answer)["status"].get("allowed"):
-            return
-    tell(volume_backups.KEEP_PASSWORD)
 
 
 def _choose(

@@ -10,6 +10,7 @@ from typing import Annotated
 import msgspec
 import typer
 
+from kybern.admin.backups.passwords import Passwords
 from kybern.admin.fleet import destroy_command, exec_command, journals, maintenance, recover_command, restore_command
 from kybern.admin.fleet import up as bringing_up
 from kybern.admin.fleet.connection.ssh import Connections, Login
@@ -22,8 +23,8 @@ from kybern.cli.util.backup_access import (
     CredentialsOption,
     PasswordFileOption,
     check_destination,
+    passwords_for,
     read_credentials,
-    read_password,
 )
 from kybern.cli.util.confirmation import YesOption
 from kybern.cli.util.findings import format_findings, is_healthy, table
@@ -195,7 +196,7 @@ def upgrade(
     wanted = existing(file)
     login = login_for(wanted, file, accept_host_keys, sudo_password_file)
     work = partial(maintenance.upgrade, Upgrade(to, drain, allow_downgrade, snapshot), report=say)
-    run(Request(wanted, file, [], dry_run=dry_run), login, work, action="upgrading")
+    run(Request(wanted, file, kubeconfigs(None), dry_run=dry_run), login, work, action="upgrading")
 
 
 @cluster.command("status")
@@ -352,9 +353,9 @@ def restore(
     wanted = _with(wanted, None, network=network, endpoint=endpoint, runtime=runtime, identity=identity)
     inventory.check(wanted := inventory.with_hosts(wanted, hosts))
     login = login_for(wanted, file, accept_host_keys, sudo_password_file)
-    password = "" if dry_run else read_password(password_file)
+    passwords = Passwords([""]) if dry_run else passwords_for(destination, password_file, kubeconfig, kept.id)
     choice = restore_command.Restore(
-        destination, password, read_credentials(destination, credentials), backup, takes_over
+        destination, passwords, read_credentials(destination, credentials), backup, takes_over
     )
     request = Request(wanted, file, kubeconfigs(kubeconfig), masters, dry_run, loaded, list(wanted.hosts), ["endpoint"])
     run(request, login, partial(restore_command.restore, choice, login, report=say), action="restoring the cluster")

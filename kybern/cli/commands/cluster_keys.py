@@ -88,19 +88,21 @@ def replace_ca(
 
 
 def encrypt(
-    rotate: Annotated[bool, typer.Option("--rotate", help="Replace the key if encryption is on already.")] = False,
+    rotate: Annotated[
+        bool, typer.Option("--rotate", help="Replace the key. Without this, only masters that share no key get one.")
+    ] = False,
     file: FileOption = DEFAULT_FILE,
     accept_host_keys: HostKeysOption = False,
     sudo_password_file: PasswordOption = None,
 ) -> None:
-    """Encrypt the Secrets in the store, on all masters.
+    """Give all masters a new key for the Secrets in the store.
 
-    The masters restart one at a time. After an interruption, run it again.
+    The masters restart one at a time, and the key is saved beside your kubeconfig. After an interruption, run it again.
     """
     wanted = machines.existing(file)
     machines.run(
-        Request(wanted, file, []),
+        Request(wanted, file, machines.kubeconfigs(None)),
         machines.login_for(wanted, file, accept_host_keys, sudo_password_file),
-        lambda request, reached: encrypt_command.encrypt(request.inventory, reached, say, rotate=rotate),
+        lambda request, reached: encrypt_command.encrypt(request, reached, say, rotate=rotate),
         action="changing the encryption key",
     )

@@ -13,8 +13,8 @@ import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api.errors import StatusError
-from kybern.api.records.backups import volume_backups
 from kybern.bootstrap import settings_editor
+from kybern.cli.util.backup_password import save_or_remind
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.editor import edit_text
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
@@ -77,7 +77,10 @@ def set_values(
             stored = paths.with_value(stored, path, value)
         return stored
 
-    _update(_api(kubeconfig, context, folder), change, dry_run=dry_run, named=[".".join(path) for path, _ in values])
+    api = _api(kubeconfig, context, folder)
+    changed = _update(api, change, dry_run=dry_run, named=[".".join(path) for path, _ in values])
+    if "volume_backup" in changed and not dry_run:
+        _call(save_or_remind(api, kubeconfig, folder))
 
 
 @config.command("unset")
@@ -112,14 +115,18 @@ def edit(
         # The API says what is wrong with a text that is no YAML.
         with contextlib.suppress(ValueError):
             tell_losses(api, before.effective(), before.effective(before.text if unchanged else text))
-        _report([] if unchanged else _call(settings_editor.write(api, before, text)), dry_run=False)
+        changed = [] if unchanged else _call(settings_editor.write(api, before, text))
+        _report(changed, dry_run=False)
     if not unchanged:
         try_settings(api, before.effective(), before.effective(text))
+    if "volume_backup" in changed:
+        _call(save_or_remind(api, kubeconfig, folder))
 
 
 def _update(
     api: ObjectsClient, change: Callable[[Document], Document], *, dry_run: bool, named: Sequence[str] = ()
-) -> None:
+) -> list[str]:
+    """Store a change, and return the names of the settings that it has changed."""
     before = _call(settings_editor.read(api))
     after = settings.merge(before.file, change(settings.parse(before.text)))
     tell_losses(api, before.effective(), after, named)
@@ -129,6 +136,7 @@ def _update(
         typer.echo(f"confirmed: {', '.join(confirmed)}", err=True)
     if changed and not dry_run:
         try_settings(api, before.effective(), after)
+    return changed
 
 
 def _api(kubeconfig: Path | None, context: str, folder: Path) -> ObjectsClient:
@@ -179,8 +187,6 @@ def _report(changed: list[str], *, dry_run: bool) -> None:
         typer.echo("no setting changed")
         return
     typer.echo(f"{'would change' if dry_run else 'changed'}: {', '.join(changed)}")
-    if "volume_backup" in changed and not dry_run:
-        typer.echo(volume_backups.KEEP_PASSWORD)
     if pending := [name for name in changed if name in settings.NODE_RESTART]:
         typer.echo(
             f"Nodes read {', '.join(pending)} when they start: run `systemctl restart kybern-node` on each, "

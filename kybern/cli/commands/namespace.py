@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from kybern.admin.backups.restoring.source import Source
+from kybern.admin.backups.passwords import Passwords
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.moving import namespace_export, namespace_import, sources, stopped_workloads, tar_pods
 from kybern.admin.moving.folder import VOLUMES
@@ -20,7 +20,7 @@ from kybern.api.syntax import names
 from kybern.backups.errors import BackupError
 from kybern.cli.util import backup_access
 from kybern.cli.util.backup_access import CredentialsOption, PasswordFileOption
-from kybern.cli.util.claims import claim_names, node_name, tell
+from kybern.cli.util.claims import claim_names, node_name
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.progress import ProgressLine
@@ -28,7 +28,6 @@ from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
 from kybern.formatting import printable
-from kybern.host.restic import provide_restic
 
 namespace = typer.Typer(help="Move a namespace with its data into or out of any Kubernetes.", no_args_is_help=True)
 
@@ -81,18 +80,20 @@ def export(
                 sources.Cluster(api, name, image, output), path, output, skip=skipped, stop=stopper
             )
 
+    async def from_backup(
+        location: str, passwords: Passwords, keys: dict[str, bytes], cache: Path, output: _Output
+    ) -> None:
+        source = await backup_access.open_source(location, passwords, keys, cache)
+        saved = sources.Saved(source, name, backup, path / VOLUMES, output)
+        await namespace_export.export(saved, path, output, skip=skipped)
+
     with closing(_Output()) as output, tempfile.TemporaryDirectory(prefix="kybern-export-") as cache:
         if not destination:
             _run(from_cluster(ObjectsClient(load_access(kubeconfig, context, folder)), output))
             return
         backup_access.check_destination(location := destination.rstrip("/"))
-        keys, password = (
-            backup_access.read_credentials(location, credentials),
-            backup_access.read_password(password_file),
-        )
-        provide_restic(tell)
-        saved = sources.Saved(Source(location, password, keys, Path(cache)), name, backup, path / VOLUMES, output)
-        _run(namespace_export.export(saved, path, output, skip=skipped))
+        keys = backup_access.read_credentials(location, credentials)
+        _run(from_backup(location, backup_access.passwords_for(location, password_file), keys, Path(cache), output))
 
 
 @namespace.command("import")

@@ -14,7 +14,7 @@ import msgspec
 import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.admin.store import etcd_admin, local_member, snapshot_files
+from kybern.admin.store import etcd_admin, local_member, snapshot_files, snapshot_keys
 from kybern.admin.store.comparison import compare_with_live, newest_snapshot
 from kybern.admin.store.etcd_admin import MemberRow, StatusRow, StoreEndpoints
 from kybern.admin.store.scratch_store import scratch_store
@@ -170,7 +170,7 @@ def compact(
 
 @store.command()
 def defrag(context: typer.Context) -> None:
-    """Free unused space on each member in turn (a real etcd blocks meanwhile)."""
+    """Remove the compacted history from each member's files in turn (a real etcd blocks meanwhile)."""
     access = _endpoints(context)
     failed = False
     for row in _run("asking every member", etcd_admin.statuses(access)):
@@ -210,7 +210,7 @@ def snapshot_save(
     kubeconfig: KubeconfigOption = None,
     kube_context: ContextOption = "",
 ) -> None:
-    """Save a snapshot of the whole state. It holds the cluster's secrets: keep it safe.
+    """Save a snapshot of the whole state. Its Secrets are encrypted with the masters' key.
 
     On a master it comes from the store. Elsewhere it comes through the API, with an administrator's kubeconfig.
     """
@@ -323,6 +323,8 @@ def snapshot_restore(
     Do the same for every member, with the same file and options, and then start them. Members of the old group, and
     those restored differently, cannot take part. Needs no running store; `--config` comes before the
     command, and names the member's store.yaml.
+
+    If this master lacks a key of the snapshot's Secrets, it is taken from a folder kybern-keys beside the file.
     """
     arguments: list[str] = []
     for option, value in (("--data-dir", data_dir), ("--name", name), ("--cluster-name", cluster_name)):
@@ -331,6 +333,7 @@ def snapshot_restore(
     arguments += ["--skip-hash-check"] if skip_hash_check else []
     arguments += ["--mark-compacted"] if mark_compacted else []
     arguments += [f"--token={token}"] if token else []
+    snapshot_keys.provide(file, _connection(context).config.absolute().parent, typer.echo)
     _run_store_command("restore", context, bump_revision, [*arguments, "--", str(file)])
     typer.echo("Credentials that were removed after this snapshot work again. Check them with `kybern user list`.")
 

@@ -1,21 +1,30 @@
-"""How the commands that restore get a destination's password and credentials from the user."""
+"""How the commands that restore get a destination's password and credentials."""
 
 from __future__ import annotations
 
 import getpass
 import os
 import sys
+from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from kybern.admin import saved_keys
+from kybern.admin.backups.passwords import Passwords
+from kybern.admin.backups.restoring.source import Source
 from kybern.backups import keys
+from kybern.cli.util.confirmation import interruptibly
 from kybern.config.models import Cluster, VolumeBackup
 from kybern.config.rules import volume_backup
 from kybern.errors import UserError
+from kybern.host.restic import provide_restic
 
-PasswordFileOption = Annotated[Path | None, typer.Option(help="File with the password. Default: ask for it.")]
+PasswordFileOption = Annotated[
+    Path | None, typer.Option(help="File with the password. Default: a saved one, or ask for it.")
+]
 CredentialsOption = Annotated[
     Path | None,
     typer.Option(
@@ -42,21 +51,42 @@ def read_credentials(location: str, folder: Path | None, known: dict[str, bytes]
     return {name: os.environ[name].encode() for name in names if os.environ.get(name)} | (known or {})
 
 
-def read_password(file: Path | None, known: str = "") -> str:
-    """The password in the file, or else the `known` one, or else the one that the user types.
+def passwords_for(location: str, file: Path | None, kubeconfig: Path | None = None, cluster_id: str = "") -> Passwords:
+    """The password in the file, or else those that are saved on this computer, or else the one that the user types.
 
     Raises:
         UserError: when there is none.
     """
     if file is not None:
         try:
-            text = keys.decode_password_file(file.read_bytes())
+            return Passwords([_checked(keys.decode_password_file(file.read_bytes()), f"{file} is empty")])
         except UnicodeDecodeError as error:
             raise UserError(f"--password-file: {error}") from error
-    elif known:
-        text = known
-    else:
-        text = getpass.getpass("Password of the backups: ") if sys.stdin.isatty() else sys.stdin.readline()
+    places = saved_keys.places(*filter(None, [kubeconfig]))
+    where = " or ".join(map(str, places))
+    if saved := saved_keys.passwords(places, location, cluster_id.partition("-")[0]):
+        return Passwords(saved, partial(_ask, f"no password that is saved in {where} opens {location}"))
+    return Passwords([_ask(f"no password for {location} is saved in {where}")])
+
+
+def _ask(cause: str) -> str:
+    if not sys.stdin.isatty():
+        return _checked(sys.stdin.readline(), cause)
+    typer.echo(f"note: {cause}", err=True)
+    return _checked(interruptibly(partial(getpass.getpass, "Password of the backups: ")), cause)
+
+
+def _checked(text: str, cause: str) -> str:
     if not text.strip() or "\0" in text:
-        raise UserError("the password is missing", "name a file that has it with --password-file")
+        raise UserError(
+            f"the password is missing: {cause}",
+            f"name a file that has it with --password-file, or copy the folder {saved_keys.FOLDER} of another computer",
+        )
     return text.strip()
+
+
+async def open_source(location: str, passwords: Passwords, credentials: Mapping[str, bytes], cache: Path) -> Source:
+    """The destination, to be read from this machine with the password that opens it."""
+    provide_restic(lambda line: typer.echo(line, err=True))
+    password = await passwords.choose(lambda text: Source(location, text, credentials, cache).states())
+    return Source(location, password, credentials, cache)

@@ -13,6 +13,7 @@ from functools import cached_property
 from pathlib import Path
 
 from kybern.admin import reporting
+from kybern.admin.backups.passwords import WRONG_PASSWORD
 from kybern.admin.backups.restoring import namespace_plan
 from kybern.admin.reporting import Report
 from kybern.api.records.backups import namespace_uids, volume_backups
@@ -61,7 +62,7 @@ class Source:
             backups = []
         except WrongPasswordError as error:
             hint = "use the latest password of the Secret kube-system/volume-backup-password"
-            raise UserError(f"the password does not open {self.location}", hint) from error
+            raise UserError(f"{WRONG_PASSWORD} {self.location}", hint) from error
         if not backups:
             hint = "is it mounted here? If it has only volumes, `kybern backup volume restore` brings those back"
             raise UserError(f"{self.location} has no complete backup of a cluster", hint)

@@ -29,6 +29,7 @@ from kybern.admin.host.calls import Invitation, Listing, Lists
 from kybern.admin.host.status_report import ClusterStatus
 from kybern.admin.reporting import Report
 from kybern.admin.waiting import until
+from kybern.api.records.backups.volume_backups import KEEP_PASSWORD
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.bootstrap.managed import RECORD_FILE
 from kybern.config import paths
@@ -213,6 +214,12 @@ async def apply_settings(master: Shell, masters: Sequence[Shell], inventory: Inv
     Raises:
         HostError: when the cluster refuses a setting.
     """
+
+    def unless_reminder(line: str) -> None:
+        """Drop a master's advice to keep the backups' password, which `kybern cluster up` saves itself."""
+        if not line.endswith(tuple(KEEP_PASSWORD.splitlines())):
+            report(line)
+
     current = await settings(master, inventory)
     differing = list(filter(_differs_from(current), inventory.assignments()))
     provider = parse_settings(inventory.assignments()).acme.dns.provider
@@ -220,7 +227,7 @@ async def apply_settings(master: Shell, masters: Sequence[Shell], inventory: Inv
     # The library is installed first, so that no master reports it as missing.
     installed = await on_all(_provide_dns_library(shell, provider, report) for shell in masters if provider)
     if differing:
-        await master.change(_config(master, inventory, "set", *differing), report, verbose=True)
+        await master.change(_config(master, inventory, "set", *differing), unless_reminder, verbose=True)
     return bool(differing) or any(installed)
 
 

@@ -278,7 +278,7 @@ def _membership(files: Mapping[str, bytes], flags: frozenset[str], addresses: se
         address_gone=address in lost_addresses,
         lost_api_address=next((at for at in lost_addresses if at != address), ""),
         restore_id=str(cluster.get("restore_id", "")),
-        ca_id=_own_ca_id(files["pki/ca.crt"]),
+        ca_id=pki.own_cluster_id(files["pki/ca.crt"]),
     )
     try:
         stored_record = msgspec.json.decode(files.get(RECORD_FILE, b"{}"), type=Record)
@@ -288,11 +288,3 @@ def _membership(files: Mapping[str, bytes], flags: frozenset[str], addresses: se
     return replace(
         membership, record=stored_record if is_master and stored_record.id == membership.id else Record(membership.id)
     )
-
-
-def _own_ca_id(pem: bytes) -> str:
-    """Return the id of a file's first CA, or an empty string. Later CAs in the file may be the user's own."""
-    try:
-        return pki.cluster_id(x509.load_pem_x509_certificate(pem))
-    except ValueError:
-        return ""

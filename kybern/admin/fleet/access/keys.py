@@ -1,0 +1,27 @@
+"""Fetches a cluster's keys from a master over SSH, and saves them with `kybern.admin.saved_keys`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from kybern.admin import saved_keys
+from kybern.admin.fleet.access import masters
+from kybern.admin.fleet.connection import calling
+from kybern.admin.fleet.connection.shell import HostError, Shell
+from kybern.admin.fleet.planning.inventory import Inventory
+from kybern.admin.reporting import Report, warning
+from kybern.admin.saved_keys import Keys
+
+
+async def save(master: Shell, inventory: Inventory, kubeconfigs: Sequence[Path], report: Report) -> None:
+    """Save the encryption keys and the backups' password. A failure is a warning, and the next run tries again."""
+    try:
+        if not await calling.abilities(master, "keys"):
+            report(f"The version on {master.name} cannot hand over its keys, so `kybern cluster upgrade` saves them.")
+            return
+        keys = await calling.ask(master, "keys", Keys, masters.own_context(master, inventory))
+    except HostError as error:
+        report(warning(f"the keys that a restore needs are not saved; `kybern cluster up` tries again. {error}"))
+        return
+    saved_keys.save(kubeconfigs, keys, report)

@@ -13,13 +13,12 @@ import msgspec
 from kybern import daemon
 from kybern.api.records.routes.administration import JOINING_PATH, JoinTarget
 from kybern.api.records.users.credentials import REVOCATIONS_PATH
-from kybern.api.resources import SECRETS
-from kybern.client.encrypted import EncryptedStore, Keyring
+from kybern.client.encrypted import EncryptedStore, MasterKeyring
 from kybern.client.etcd import EtcdClient
 from kybern.client.revocations import RevocationFollower
 from kybern.client.settings import SettingsFollower
 from kybern.clock import SystemClock
-from kybern.config import authentication, encryption
+from kybern.config import authentication
 from kybern.config.models import MasterConfig
 from kybern.rpc.agents import AgentDialer
 from kybern.rpc.revocations import RevokedCertificates
@@ -40,7 +39,6 @@ from master.rest.route_table import StatusPage
 from master.rest.server import RestServer
 from master.rest.snapshots import SnapshotHandler
 from master.storage.cache.cacher import STALE_AFTER
-from master.storage.keys import resource_prefix
 from master.tunnels import Tunnels, other_masters
 
 Part = Coroutine[Any, Any, None]
@@ -53,7 +51,7 @@ class Api:
         token_keys, clock = TokenKeyFiles(config.service_account_key).current, SystemClock()
         store = self.store = EtcdClient(config.store, config.store_tls)
         stack.push_async_callback(store.close)
-        keyring = Keyring(encryption.read(config.encryption)) if config.encryption else None
+        keyring = MasterKeyring(config.encryption) if config.encryption else None
         kept = EncryptedStore(store, keyring) if keyring is not None else store
         issuers = authentication.read(config.authentication) if config.authentication is not None else ()
         keys = config.tls.cert.parent
@@ -78,8 +76,7 @@ class Api:
         self._revocations = RevocationFollower(
             own, revoked, keys / "revocations.copy", saves=not main, repairs=not main
         )
-        encrypts_secrets = keyring is not None and keyring.writing(resource_prefix(SECRETS)) is not None
-        self.peers = Peers(config, store, server, self.revoked, in_main=not main, encrypts_secrets=encrypts_secrets)
+        self.peers = Peers(config, store, server, self.revoked, in_main=not main, keyring=keyring)
         self.health = HealthMonitor(server, self.peers.gather, config.issuing_dir)
 
         def follows_store() -> bool:

@@ -15,6 +15,7 @@ from typing import Any
 
 from kybern import daemon, pki
 from kybern.api import resources
+from kybern.bootstrap import encryption_key
 from kybern.client.grpc import GrpcClient
 from kybern.client.interface import Client
 from kybern.client.settings import SettingsFollower, restart_on_change
@@ -50,6 +51,7 @@ from master.controllers.main import check_controllers
 from master.controllers.network.acme.dns01.library import report_while_missing
 from master.controllers.nodes.relay import Relay
 from master.controllers.reboots.machines import GrpcMachines, MachineAccess
+from master.encryption.keeper import Keeper
 from master.health.growth import GrowthCheck
 from master.health.peers import SERVICE_NAME as HEALTH_SERVICE
 from master.health.restarts import ask_masters
@@ -91,6 +93,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     async def run(process: daemon.Daemon) -> None:
         await serve(config, written, process)
 
+    config = encryption_key.provide(options.config, config)
     daemon.tune_gc()
     return daemon.run(NAME, run, log_level=config.log.level, log_format=config.log.format)
 
@@ -192,6 +195,7 @@ async def _with_api_server(
         after(migrations.checked.wait, bootstrap.run()),
         ClusterAuthenticationTrustController(own, config.client_tls, server.lookup).run(),
         joining.run(),
+        after(server.synced, supervise("encryption", Keeper(config, store, api.peers.gather).run)),
         supervise("replacing the revoked admin.kubeconfig", replace_admin),
         api.alerts.run(follower.synced.wait),
         after(follower.synced.wait, supervise("pushed images", images.run)),

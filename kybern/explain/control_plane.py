@@ -83,6 +83,8 @@ class MasterReport(View):
     encrypts_secrets: bool | None = None
     # Whether it refuses what a removed user has made.
     knows_makers: bool = False
+    # The names of the encryption keys that it can read with.
+    encryption_keys: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

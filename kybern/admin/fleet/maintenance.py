@@ -33,7 +33,7 @@ from kybern.admin.fleet.planning.inventory import MASTER, NODE, Inventory
 from kybern.admin.fleet.planning.plan import Machine, Refusal, RefusedError
 from kybern.admin.fleet.removal import drain_plan, remote_reset
 from kybern.admin.fleet.removal.drain_plan import DrainPlan
-from kybern.admin.fleet.upgrades import package, rolling_upgrade, upgrade_notes
+from kybern.admin.fleet.upgrades import legacy_settings, package, rolling_upgrade, upgrade_notes
 from kybern.admin.fleet.upkeep import environment_repair
 from kybern.admin.host.status_report import ClusterStatus
 from kybern.admin.reporting import Report
@@ -243,6 +243,7 @@ async def upgrade(choice: Upgrade, request: up.Request, connections: Connections
     if request.dry_run:
         report("Nothing was changed.")
         return
+    await legacy_settings.store_chosen(on_masters[0], request.inventory, report)
     # The snapshot is for a downgrade, so it is taken only while no master is upgraded. A later snapshot might not suit
     # the old version, and would push the usable one out, since only the newest are kept.
     upgrades_all_masters = all(m in order for m in fleet.masters)

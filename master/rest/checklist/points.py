@@ -256,7 +256,7 @@ def _backups(facts: Facts) -> _Verdict:
 
 
 def _backup_password(_: Facts) -> _Verdict:
-    return _Verdict("unchecked", "The cluster cannot see what you keep outside it.", "kybern backup password")
+    return _Verdict("unchecked", "The cluster cannot see whether your computer has saved it.", "kybern backup password")
 
 
 def _databases(facts: Facts) -> _Verdict:
@@ -348,17 +348,6 @@ def _accounts(facts: Facts) -> _Verdict:
     return _Verdict("done", f"The cluster has {count(len(users), 'user')}, and the namespaces with pods have a level.")
 
 
-def _secrets(facts: Facts) -> _Verdict:
-    reports = _all_reports(facts)
-    if plain := [report.name for report in reports if report.encrypts_secrets is False]:
-        detail = f"These masters store Secrets in plain text: {several(plain)}."
-        return _Verdict("open", detail, "kybern cluster encrypt")
-    if older := [report.name for report in reports if report.encrypts_secrets is None]:
-        detail = f"These masters are too old to say whether they encrypt: {several(older)}."
-        return _Verdict("unchecked", detail, "kybern cluster upgrade")
-    return _Verdict("done", "All masters encrypt the Secrets that they write.")
-
-
 _CHECKS = {
     "So that it survives a machine": (
         _Check("masters", "Have three masters", _masters),
@@ -381,6 +370,5 @@ _CHECKS = {
         _Check("exposure", "Check what a stranger can reach", _exposure),
         _Check("node-traffic", "On a shared network, encrypt the traffic between nodes", _node_traffic, optional=True),
         _Check("accounts", "Give people accounts of their own, and namespaces a Pod Security level", _accounts),
-        _Check("secrets", "Encrypt Secrets, if others can get at the masters' disks", _secrets, optional=True),
     ),
 }

@@ -45,12 +45,10 @@ def settings(**changes: object) -> Cluster:
     return msgspec.convert(prepared | changes, Cluster)
 
 
-def plane(
-    masters: int = 3, *, encrypts: bool | None = True, fault: reasons.FindingReason | None = None
-) -> ControlPlane:
+def plane(masters: int = 3, *, fault: reasons.FindingReason | None = None) -> ControlPlane:
     findings = (Finding(fault, "It fails.", Next("Repair it", "repair")),) if fault else ()
     names = [f"m{number}" for number in range(masters)]
-    return ControlPlane({n: MasterReport(n, True, findings=findings, encrypts_secrets=encrypts) for n in names}, {})
+    return ControlPlane({n: MasterReport(n, True, findings=findings) for n in names}, {})
 
 
 def expiring_user(expires: str) -> list[Finding]:
@@ -168,8 +166,6 @@ def test_a_prepared_cluster_has_done_all_that_can_be_checked() -> None:
         ({"findings": 3 * expiring_user("2030-01-20T00:00:00Z")}, "deadlines", "open", "kybern status"),
         ({"users": []}, "accounts", "open", "kybern user add"),
         ({"namespaces": [namespace({})]}, "accounts", "open", "label namespace shop"),
-        ({"plane": plane(encrypts=False)}, "secrets", "open", "kybern cluster encrypt"),
-        ({"plane": plane(encrypts=None)}, "secrets", "unchecked", "kybern cluster upgrade"),
     ],
 )
 def test_one_omission_affects_one_point(change: dict[str, Any], point_id: str, state: str, command: str) -> None:

@@ -16,7 +16,7 @@ from kybern.cli.util.checklist import checklist_for, format_checklist
 from kybern.cli.util.compose_services import ComposeOption, ProjectOption
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.findings import format_findings, is_healthy, report_for, table
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, chooses_kubeconfig, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption
 from kybern.client.kubeconfig import default_files
@@ -41,8 +41,9 @@ def status(
 ) -> None:
     """Show what is wrong in the cluster, why, and what to do.
 
-    On a host of the cluster it also asks every store, master and node, so it works when no master does. Elsewhere it
-    uses your kubeconfig. Exits with 1 if a part of the cluster itself does not work or could not be checked.
+    On a host of the cluster it also asks every store, master and node, so it works when no master does. Elsewhere,
+    or if KUBECONFIG is set, it uses your kubeconfig. Exits with 1 if a part of the cluster itself does not work or
+    could not be checked.
     """
     if checklist:
         if services or compose or project_name or namespace or strict:
@@ -55,7 +56,7 @@ def status(
         raise typer.Exit(0 if compose_services.print_status(access, project, namespace, services or (), output) else 1)
     if services or namespace:
         raise typer.BadParameter("the status is about the whole cluster; `kybern compose ps` shows a Compose project")
-    if kubeconfig is not None or context or _has_only_a_kubeconfig(folder):
+    if chooses_kubeconfig(kubeconfig, context, folder) or _has_only_a_kubeconfig(folder):
         report = report_for(load_access(kubeconfig, context, folder))
         result = ClusterStatus("", [], findings=list(report.findings), complete=report.complete)
     else:

@@ -22,8 +22,16 @@ from kybern.admin.store.snapshot_files import inspect
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.console import run_with_spinner as _run
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, access_unless_on_master, call_api, rest_client
-from kybern.cli.util.options import ReadOnlyFolderOption
+from kybern.cli.util.kubeconfig import (
+    STORE_VARIABLE,
+    ContextOption,
+    KubeconfigOption,
+    call_api,
+    chooses_kubeconfig,
+    load_access,
+    rest_client,
+)
+from kybern.cli.util.options import ReadOnlyFolderOption, was_given
 from kybern.cli.util.tables import Output, OutputOption, render
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig, Tls
@@ -63,7 +71,7 @@ class _Connection:
 
     config: Path
     access: Callable[[], StoreEndpoints]
-    # Whether any of the options was given.
+    # Whether any of the options is on the command line.
     explicit: bool
 
 
@@ -73,7 +81,7 @@ def connect(
     config: Annotated[
         Path,
         typer.Option(
-            envvar="KYBERN_STORE_CONFIG",
+            envvar=STORE_VARIABLE,
             help="A member's configuration, for its members' addresses and its certificate.",
         ),
     ] = _CONFIG_FILE,
@@ -102,7 +110,7 @@ def connect(
         client_context(tls)
         return StoreEndpoints(addresses, tls, partial=not flag_addresses)
 
-    context.obj = _Connection(config, access, config != _CONFIG_FILE or any((endpoints, cacert, cert, key)))
+    context.obj = _Connection(config, access, was_given(context, "config") or any((endpoints, cacert, cert, key)))
 
 
 @store.command()
@@ -218,8 +226,10 @@ def snapshot_save(
     names_kubeconfig = kubeconfig is not None or bool(kube_context)
     if from_store and names_kubeconfig:
         raise UserError("--kubeconfig and --context cannot be combined with --without-leader or the store's options")
-    from_store = from_store or (os.access(_CONFIG_FILE, os.R_OK) and not names_kubeconfig)
-    access = None if from_store else access_unless_on_master(kubeconfig, kube_context, CONFIG_DIR)
+    config = _connection(context).config
+    is_on_master = config != _CONFIG_FILE or os.access(config, os.R_OK)
+    from_store = from_store or (is_on_master and not chooses_kubeconfig(kubeconfig, kube_context, config.parent))
+    access = None if from_store else load_access(kubeconfig, kube_context, CONFIG_DIR)
     with snapshot_files.writing(file) as write:
         if access is not None:
             address = call_api(snapshot_files.download(rest_client(access), write), "saving")

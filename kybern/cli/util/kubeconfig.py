@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+STORE_VARIABLE = "KYBERN_STORE_CONFIG"
+
 NamespaceOption = Annotated[
     str, typer.Option("--namespace", "-n", help="Namespace of the object. Default: the kubeconfig's.")
 ]
@@ -146,6 +148,29 @@ def _is_own_master(server: str, folder: Path) -> bool:
     return urlsplit(server).hostname in (*file.members.values(), file.virtual_address)
 
 
+def chooses_kubeconfig(kubeconfig: Path | None, context: str, folder: Path) -> bool:
+    """Whether the user has chosen a kubeconfig, which a command that could use a host's own keys must then use.
+
+    `KUBECONFIG` counts, unless `--dir` names a folder, or it has this master's own certificate anyway.
+    """
+    if kubeconfig is not None or context:
+        return True
+    variables = os.environ
+    not_typed = (
+        CONFIG_DIR,
+        Path(variables.get("KYBERN_DIR", CONFIG_DIR)),
+        Path(variables.get(STORE_VARIABLE, "/")).parent,
+    )
+    if not variables.get("KUBECONFIG") or folder not in not_typed:
+        return False
+    if (files := default_files()) == [folder / "admin.kubeconfig"]:
+        return False
+    try:
+        return (folder / "pki/admin.crt").read_bytes() != read_access(files).certificate
+    except (OSError, KubeconfigError):
+        return True
+
+
 def access_unless_on_master(kubeconfig: Path | None, context: str, folder: Path) -> Access | None:
     """For commands that work with a master's own keys too: None to use those, or else the chosen kubeconfig.
 
@@ -153,7 +178,7 @@ def access_unless_on_master(kubeconfig: Path | None, context: str, folder: Path)
         UserError: there is neither.
     """
     has_keys = folder != CONFIG_DIR or os.access(folder / "pki/master-client.key", os.R_OK)
-    if has_keys and kubeconfig is None and not context:
+    if has_keys and not chooses_kubeconfig(kubeconfig, context, folder):
         return None
     try:
         return load_access(kubeconfig, context, folder)

@@ -52,8 +52,9 @@ async def status(master: Shell) -> ClusterStatus:
     Raises:
         HostError: when the command gives no valid output.
     """
-    # The command also exits with 1 if the cluster has a problem, so any output counts as success.
-    output = await master.ask("kybern status --output json >status || test -s status; cat status")
+    # The command also exits with 1 if the cluster has a problem, so any output counts as success. With root's
+    # KUBECONFIG, it would not list the daemons.
+    output = await master.ask("KUBECONFIG= kybern status --output json >status || test -s status; cat status")
     try:
         return status_report.from_json(output)
     except msgspec.MsgspecError as error:

@@ -12,10 +12,13 @@ import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+import msgspec
+
 from kybern import atomic_file, pki
-from kybern.admin.backups.repositories import read_password_secret
 from kybern.admin.reporting import Report, warning
 from kybern.api import resources
+from kybern.api.records.backups.volume_backups import PASSWORD_SECRET
+from kybern.api.types import Secret
 from kybern.backups import keys
 from kybern.backups.keys import SYSTEM
 from kybern.bootstrap import settings_editor
@@ -50,14 +53,14 @@ async def of_cluster(api: ObjectsClient) -> Keys:
     Raises:
         StatusError, BackupError: when the password may not or cannot be read.
     """
-    secret = await read_password_secret(api)
+    secret = await api.find(resources.SECRETS, PASSWORD_SECRET, SYSTEM)
     settings = (await settings_editor.read(api)).effective()
     published = await api.find(resources.CONFIG_MAPS, "kube-root-ca.crt", SYSTEM) or {}
     return Keys(
         settings.get("name", ""),
         pki.own_cluster_id(published.get("data", {}).get("ca.crt", "").encode()),
         (settings.get("volume_backup") or {}).get("destination", ""),
-        keys.password_of(secret).text if secret is not None else "",
+        keys.password_of(msgspec.convert(secret, Secret)).text if secret is not None else "",
     )
 
 

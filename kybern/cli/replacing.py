@@ -233,7 +233,7 @@ def own_name(kind: str) -> str:
 def _problem(prefix: Path, kind: str, version: str = "") -> str:
     """Why this host's daemon of a kind does not serve, or not with the given `version`; empty when it does."""
     # With a kubeconfig, the command would not list the daemons.
-    command, variables = [prefix / "bin" / "kybern", "status", "-o", "json"], {**os.environ, "KUBECONFIG": ""}
+    command, variables = [f"{prefix}/bin/kybern", "status", "-o", "json"], {**os.environ, "KUBECONFIG": ""}
     result = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
     try:
         rows = json.loads(result.stdout)["daemons"]

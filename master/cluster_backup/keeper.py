@@ -6,10 +6,12 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
+from typing import Any
 
 from kybern import clock_jumps
 from kybern.api.errors import Reason, StatusError
 from kybern.api.records.backups import drills, recovery
+from kybern.api.records.users.credentials import USERS_NAMESPACE
 from kybern.client import kinds
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
@@ -47,23 +49,27 @@ async def keep(
     The caller restarts this function when the settings `volume_backup` or `drill` change.
     """
     clock, records = SystemClock(), Informer(client, kinds.CONFIG_MAPS, namespace=recovery.NAMESPACE)
+    users = Informer(client, kinds.SERVICE_ACCOUNTS, namespace=USERS_NAMESPACE)
     destinations = Destinations(client, settings, clock, over_grpc(dialer))
     parts = Parts(config, client, store, settings, clock, pushed, destinations, records)
     try:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(parts.records.run(), name="backup-records")
+            tasks.create_task(users.run(), name="backup-users")
             await parts.records.synced()
-            for step in (ClusterBackups(parts).step, images.ImageRecovery(parts).step, drill.Drill(parts).step):
-                tasks.create_task(_repeat(parts, step), name=step.__qualname__)
+            await users.synced()
+            for step in (ClusterBackups(parts, users).step, images.ImageRecovery(parts).step, drill.Drill(parts).step):
+                tasks.create_task(_repeat(step, records, users), name=step.__qualname__)
     finally:
         for reason in (FAILED, drills.REASON):
             problems().resolve(reason, CLUSTER)
 
 
-async def _repeat(parts: Parts, step: Callable[[], Awaitable[float | None]]) -> None:
-    """Run a step again whenever a ConfigMap in kube-system changes, the clock jumps, or its returned delay ends."""
+async def _repeat(step: Callable[[], Awaitable[float | None]], *watched: Informer[Any]) -> None:
+    """Run a step again whenever a watched object changes, the clock jumps, or its returned delay ends."""
     changed = asyncio.Event()
-    parts.records.on_change(lambda old, new: changed.set())
+    for informer in watched:
+        informer.on_change(lambda old, new: changed.set())
     with clock_jumps.waking(changed.set):
         while True:
             changed.clear()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+import hashlib
+from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 
 from msgspec.structs import replace
@@ -12,11 +13,14 @@ from kybern import reasons
 from kybern.api import resources
 from kybern.api.helpers import schedules
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.api.records import record_json
 from kybern.api.records.backups import backup_state, recovery, volume_backups
-from kybern.api.records.backups.recovery import BACKUPS, Status
+from kybern.api.records.backups.recovery import BACKUPS, Admitted, Status
 from kybern.api.records.record_json import encode
-from kybern.api.types import ConfigMap, Object, decode
+from kybern.api.records.users.credentials import REVOCATIONS
+from kybern.api.types import ConfigMap, Object, ServiceAccount, decode
 from kybern.backups.errors import BackupError
+from kybern.client.informer import Informer
 from kybern.clock import is_from_the_future
 from kybern.config.models import VolumeBackup
 from kybern.config.rules.volume_backup import NEVER
@@ -54,6 +58,13 @@ def next_backup(status: Status, settings: VolumeBackup, created: datetime, now: 
     return min(filter(None, (due, last + RETRY_INTERVAL))) if status.error or status.master else due
 
 
+def backup_after_removal(status: Status, saved: Admitted, present: Admitted, now: datetime) -> datetime | None:
+    """Return when a backup is due because the last one would bring a removed user or machine back. Pure."""
+    if status.succeeded is None or not saved.lacks_removal(present):
+        return None
+    return min(status.attempted or now, now) + RETRY_INTERVAL if status.error else now
+
+
 def claims_are_behind(claims: Iterable[Object], since: datetime) -> bool:
     """Whether any claim on the default schedule has had no backup attempt since the given time. Pure."""
     for claim in claims:
@@ -85,13 +96,14 @@ def finding_of(status: Status, due: datetime | None, now: datetime) -> Finding |
 
 
 class ClusterBackups:
-    """Runs the scheduled and the requested backups of the cluster's state.
+    """Runs the backups of the cluster's state: by the schedule, on request, and after a user or machine is removed.
 
     The first master to write the status does the backup. If that master dies, another master starts over.
     """
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: Parts, users: Informer[ServiceAccount]) -> None:
         self._parts = parts
+        self._users = users
         self._created: datetime | None = None
 
     async def step(self) -> float | None:
@@ -101,13 +113,16 @@ class ClusterBackups:
         data = record.data if record is not None else {}
         status, request = recovery.status_of(data), data.get(recovery.REQUEST, "")
         due = await self._due(status, now)
+        if urgent := self._due_after_removal(status, data, now):
+            due = min(due or urgent, urgent)
         self._report(status, due, request)
         if status.master and status.master in await parts.other_masters():
             return _POLL_INTERVAL
         if request in ("", status.request):
             if due is None or due > now:
                 return None if due is None else (due - now).total_seconds()
-            if not status.error and now < due + MAX_WAIT_FOR_CLAIMS and await self._claims_are_behind(due, now):
+            may_wait = not (status.error or urgent) and now < due + MAX_WAIT_FOR_CLAIMS
+            if may_wait and await self._claims_are_behind(due, now):
                 return _POLL_INTERVAL
         if await parts.other_masters() and not await saving.is_fit(parts):
             await asyncio.sleep(_HEAD_START)
@@ -140,6 +155,19 @@ class ClusterBackups:
         settings = parts.settings.current.volume_backup
         return next_backup(status, settings, self._created, now) if settings.destination else None
 
+    def _due_after_removal(self, status: Status, data: Mapping[str, str], now: datetime) -> datetime | None:
+        settings = self._parts.settings.current
+        if settings.drill or _awaits_images(self._parts) or not settings.volume_backup.destination:
+            return None
+        saved = record_json.decode(data.get(recovery.ADMITTED), Admitted) or Admitted()
+        return backup_after_removal(status, saved, self._admitted(), now)
+
+    def _admitted(self) -> Admitted:
+        """Who has access, by the caches. Those are never ahead of the store, which a backup reads afterwards."""
+        revocations = sorted(self._parts.data(REVOCATIONS).items())
+        digest = hashlib.sha256(repr(revocations).encode()).hexdigest()[:16] if revocations else ""
+        return Admitted(frozenset(user.uid for user in self._users.all() if not user.deleting), digest)
+
     async def _claims_are_behind(self, due: datetime, now: datetime) -> bool:
         """Whether the cluster's backup should wait for backups of claims that were due at the same time."""
         listed = await self._parts.client.list(PERSISTENT_VOLUME_CLAIMS)
@@ -160,6 +188,7 @@ class ClusterBackups:
             await parts.write(BACKUPS, {recovery.STATUS: encode(replace(status, step=step))})
 
         destination = parts.settings.current.volume_backup.destination
+        admitted, outcome = self._admitted(), dict[str, str]()
         try:
             if _awaits_images(parts):
                 raise BackupError("the pushed images are not restored yet")  # noqa: TRY301
@@ -168,7 +197,8 @@ class ClusterBackups:
             ended = replace(status, request=request, master="", step="", error=str(error), starts=0)
         else:
             ended = Status(request, "", "", status.attempted, "", status.attempted, backup.id, destination, warnings)
-        await parts.write(BACKUPS, {recovery.STATUS: encode(ended)})
+            outcome[recovery.ADMITTED] = encode(admitted)
+        await parts.write(BACKUPS, {recovery.STATUS: encode(ended), **outcome})
         # The next step must not take this request for an open one.
         await parts.records.reached((await parts.read(BACKUPS)).revision)
 

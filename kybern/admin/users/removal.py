@@ -19,13 +19,11 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kybern import pki
-from kybern.admin.requests import read_record
 from kybern.admin.users import accounts, revocation_client
 from kybern.admin.users.accounts import ignoring
 from kybern.admin.users.tokens import claims_of
 from kybern.api import wellknown
 from kybern.api.errors import Reason, StatusError
-from kybern.api.records.backups import backup_state
 from kybern.api.records.users import makers
 from kybern.api.records.users.accounts import Right
 from kybern.api.records.users.credentials import USERS_NAMESPACE
@@ -149,10 +147,6 @@ async def carry_out(connect: revocation_client.Connect, planned: Plan) -> Plan:
         done.leaves.append(f"The binding {right.binding} stays, and would give a new user {name} {right}.")
     if _is_administrator(done.rights):
         done.leaves.append(f"{name} was an administrator. SSH keys, and credentials that {name} has read, still work.")
-    with ignoring(Reason.FORBIDDEN):
-        if stored and backup_state.USED in await read_record(api, backup_state.NAME):
-            text = f"A cluster that is restored onto new machines accepts {name} until the next backup has the removal"
-            warnings.append(f"{text}: `kybern backup run`.")
     done.leaves += [*warnings, *await revocation_client.warnings_after_removal(connect, stored)]
     return done
 

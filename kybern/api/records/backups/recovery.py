@@ -21,6 +21,8 @@ NAMESPACE = "kube-system"
 BACKUPS = "cluster-backup"
 STATUS = "status"
 REQUEST = "request"
+# Its key for the `Admitted` of the last backup. A master of 0.6.0 would drop that from the status.
+ADMITTED = "admitted"
 # The ConfigMap that a restored cluster has, and the key of its `Recovery` record.
 RECOVERY = "cluster-recovery"
 RECORD = "recovery"
@@ -57,6 +59,17 @@ class Status(Record, frozen=True):
     warnings: tuple[str, ...] = ()
     # How often a backup has started since one last succeeded or failed.
     starts: int = 0
+
+
+class Admitted(Record, frozen=True):
+    """Who has access to a cluster: the UIDs of the users' accounts, and a digest of the revocations, if it has any."""
+
+    users: frozenset[str] = frozenset()
+    revocations: str = ""
+
+    def lacks_removal(self, present: Admitted) -> bool:
+        """Whether a restore to this state would let somebody back in who has been removed since."""
+        return self.revocations != present.revocations or not self.users <= present.users
 
 
 class Recovery(Record, frozen=True):

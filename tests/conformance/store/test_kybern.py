@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import signal
 import subprocess
 from pathlib import Path
 
+from kybern.client.etcd import EtcdClient
+from kybern.client.store import Get, Put
 from kybern.version import version
 from store.mvcc.version import MAX_LEVEL
 from tests.conformance.store.group import QUOTA, Group
@@ -174,3 +177,31 @@ def test_members_are_named_or_numbered(group: Group) -> None:
     assert done.returncode == 1
     assert "there is no member nobody" in done.stderr
     assert "s1, s2, s3" in done.stderr
+
+
+def test_defrag_leaves_no_compacted_value_in_a_file(group: Group, prefix: str) -> None:
+    def files_with(word: bytes) -> list[Path]:
+        files = (path for config in group.configs.values() for path in config.data_dir.rglob("*") if path.is_file())
+        return [path for path in files if word in path.read_bytes()]
+
+    async def read_in_a_last_call() -> None:
+        """The store keeps the outcome, because the client never confirms it."""
+        client = EtcdClient(list(group.clients.values()), group.tls)
+        await client.txn([], [Get(key.encode()), Put(f"{key}-read".encode(), b"1")])
+        await client.close()
+
+    key = f"{prefix}password"
+    group.etcdctl("put", key, "made-up-old")
+    asyncio.run(read_in_a_last_call())
+    group.etcdctl("put", key, "made-up-new")
+    group.until_caught_up()
+    assert len(files_with(b"made-up-old")) >= 3
+    group.kybern("compact")
+    group.kybern("defrag")
+    assert files_with(b"made-up-old") == []
+    group.kill(*group.configs)
+    for name in group.configs:
+        group.start(name)
+    for name in group.configs:
+        group.until_ready(name)
+    assert group.etcdctl("get", key, "--print-value-only") == "made-up-new"

@@ -145,11 +145,12 @@ class Story:
 
     def _encrypt(self) -> None:
         secret = self.kubectl("get", "secret/ci", "--output=jsonpath={.data}")
-        assert "secretbox/key1" in self.laptop.type("cluster", "encrypt")
+        (first,) = re.findall(r"secretbox/(\S+):", self.laptop.type("cluster", "encrypt"))
         with self.laptop.typing("cluster", "encrypt", "--rotate"):
             eventually(lambda: "to write with" in self.laptop.output, timeout=600)
         output = self.laptop.type("cluster", "encrypt", "--rotate")
-        assert re.findall(r"secretbox/(\w+)", output) == ["key2"]
+        (second,) = re.findall(r"secretbox/(\S+):", output)
+        assert second != first
         assert self.kubectl("get", "secret/ci", "--output=jsonpath={.data}") == secret
 
 

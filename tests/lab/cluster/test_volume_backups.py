@@ -66,8 +66,9 @@ def test_a_claim_is_backed_up_moved_and_restored_after_its_node_is_lost(cluster,
     cluster.kubectl("apply", "-f", "-", stdin=DATABASE)
     cluster.until(lambda: in_database(cluster, "echo rows > /data/rows; ls /data"), "the database runs")
     commands = [c.replace("/mnt/backup", destination) for c in session("docs/backup.md", "Volume backups")]
-    configured, _, listed, password = (shell(cluster, command).stdout for command in commands)
-    assert "Keep a copy" in configured
+    configured, *others = (shell(cluster, command) for command in commands)
+    _, listed, password = (done.stdout for done in others)
+    assert "Saved the backups' password" in configured.stderr
     assert ("data-db-0" in listed, len(password.strip())) == (True, 43)
 
     in_database(cluster, "touch /fail; echo later > /data/rows")

@@ -191,12 +191,11 @@ def the_quorum_is_lost(team: Team) -> None:
 
 def a_drill(team: Team) -> None:
     ada = team.ada
-    shown(ada, typed("kybern cluster encrypt"))
     shown(ada, f"{typed('kybern backup run')} && {typed('kybern backup password')} >password")
     team.rent("m1", 9)
     drill = typed("kybern cluster restore /mnt/backup root@203.0.113.9 --file drill.yaml")
     drill = f"{KEYS} {drill.replace('/mnt/backup', BUCKET)}"
-    assert "does not open" in shown(ada, f"{drill} <<<wrong", fails=True)
+    assert "does not open" in shown(ada, f"{drill} --password-file <(echo wrong)", fails=True)
     assert "It is a drill" in shown(ada, f"{drill} <password")
     team.check_rows("--context kybern-2")
     assert "default/data-db-0" in shown(ada, f"{typed('kybern cluster destroy --file drill.yaml')} <<<kybern")

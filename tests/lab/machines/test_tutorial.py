@@ -172,7 +172,7 @@ def lose_all_machines(laptop, site, equip):
     for host in (first, second):
         admit(host, laptop.home / ".ssh/id_ed25519")
     (restore,) = session("docs/tutorial.md", "Lose all machines")
-    output = laptop(f"{restore} --accept-host-keys <<<{shlex.quote(password)}", timeout=900)
+    output = laptop(f"{restore} --accept-host-keys </dev/null", timeout=900)
     print(output)
     assert "claim default/data-db-0: restored" in output
     assert password not in first("journalctl")

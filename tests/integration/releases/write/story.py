@@ -102,8 +102,9 @@ class Story:
 
     def _encrypt(self) -> None:
         """Use each algorithm for one resource. The command chooses the algorithm for Secrets."""
-        self._shell('kybern encryption enable --dir "$KYBERN_DIR"')
         path = self.lab.etc("m1") / "pki/encryption.key"
+        if not path.exists():
+            self._shell('kybern encryption enable --dir "$KYBERN_DIR"')
         keys = yaml.safe_load(path.read_text())
         for resource, algorithm in (
             ("configmaps", "aescbc"),

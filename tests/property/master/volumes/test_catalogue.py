@@ -56,7 +56,7 @@ CHANGE_NO_FILES = """
     image list, alert test, alert list, alert silence, alert silences, alert unsilence,
     backup list, backup password, backup volume list, volume list, volume export, volume trash,
     token create, token list, token delete, join master, join node, certs master, certs node, certs renew,
-    encryption enable, encryption status, encryption rewrite, master remove, master set-address,
+    encryption status, encryption rewrite, master remove, master set-address,
     store status, store move-leader, store compact, store defrag, store join, store alarm list, store alarm disarm,
     store member list, store member add, store member remove, store member promote,
     store snapshot save, store snapshot verify, store snapshot compare, store snapshot status, store snapshot list

@@ -12,6 +12,7 @@ import pytest
 import yaml
 
 from kybern.cli.main import run
+from kybern.client.encrypted import MasterKeyring
 from kybern.config.loading import load
 from kybern.config.models import DockerRuntime, MasterConfig, NodeConfig, StoreConfig
 from kybern.pki import check_files, identity_of_pem, load_certificates, utc_now
@@ -98,8 +99,7 @@ def test_every_master_can_issue_certificates(first: Path, tmp_path: Path, option
 
 
 def test_encryption_keys_come_with_a_master_bundle(first: Path, tmp_path: Path) -> None:
-    assert run(["encryption", "enable", "--dir", str(first)]) == 0
-    assert run(["encryption", "enable", "--dir", str(first)]) == 1
+    assert MasterKeyring(load(first / "master.yaml", MasterConfig).encryption).encrypts_secrets
     bundle, second = tmp_path / "m2.tar", tmp_path / "m2"
     assert run(["certs", "master", "m2", "--out", str(bundle), "--dir", str(first)]) == 0
     assert run(["join", "master", "--bundle", str(bundle), "--dir", str(second)]) == 0

@@ -226,7 +226,6 @@ def test_a_damaged_file_of_the_cluster_costs_no_setting(node: Site, lost: str) -
 def master(site: Site) -> Site:
     """The host is the master m2 and a node, with settings of its own."""
     assert site.join("master", "m2", "192.168.1.12", "--node", f"--data-dir={site.host}/data") == 0
-    assert run(["encryption", "enable", f"--dir={site.host}"]) == 0
     rewrite(site.host / "store.yaml", {"backup_keep: 12": "backup_keep: 3  # small disk"})
     rewrite(site.host / "master.yaml", {"rest_address: 192.168.1.12": "# All links.\nrest_address: 0.0.0.0"})
     rewrite(site.host / "node.yaml", {"max_pods: 110": "max_pods: 50"})
@@ -255,8 +254,8 @@ def test_a_master_takes_no_keys_into_another_cluster(master: Site, capsys: Captu
     assert master.join("node", "m2", "192.168.2.12", "--force", issuer=other) == 1
     assert master.join("master", "m2", "192.168.2.12", "--force", issuer=other) == 0
     config = load(master.host / "master.yaml", MasterConfig)
-    assert (config.encryption, config.cluster) == (None, read_cluster(other).cluster)
-    assert not (master.host / "pki/encryption.key").exists()
+    assert config.cluster == read_cluster(other).cluster
+    assert (master.host / "pki/encryption.key").read_bytes() == (other / "pki/encryption.key").read_bytes()
     assert "data/store has another cluster's data" in capsys.readouterr().out
     assert len(list(master.host.glob("replaced-*/encryption.key"))) == 1
     assert "192.168.1." not in "".join(path.read_text() for path in master.host.glob("*.yaml"))
@@ -267,7 +266,6 @@ def test_init_force_makes_new_cas_and_keeps_what_the_stores_data_needs(tmp_path:
     words = ["init", "--name=m1", "--address=192.168.1.11", f"--dir={tmp_path}"]
     options = ["--cluster-name=shop", "--pod-cidr=10.200.0.0/16", "--rest-port=443", f"--data-dir={tmp_path}/data"]
     assert run([*words, *options, "--node"]) == 0
-    assert run(["encryption", "enable", f"--dir={tmp_path}"]) == 0
     before, config = contents(tmp_path), load(tmp_path / "master.yaml", MasterConfig)
     assert run([*words, "--force", "--set=event_ttl=60"]) == 0
     assert load(tmp_path / "master.yaml", MasterConfig) == replace(
@@ -289,7 +287,6 @@ def test_other_commands_keep_comments_and_the_kubeconfigs_additions(site: Site) 
         yaml.safe_dump(kubeconfig | {"contexts": [*kubeconfig["contexts"], context], "current-context": "shop"})
     )
     for words in (
-        ["encryption", "enable"],
         ["master", "remove", "m3", "--files-only"],
         ["certs", "master", "m4", "--address=192.168.1.14", f"--out={site.host}.tar"],
         ["certs", "renew"],

@@ -183,3 +183,27 @@ def test_a_full_disk_is_a_message_and_leaves_a_whole_version(tmp_path, monkeypat
 )
 def test_the_reason_for_a_rollback_is_the_error_without_the_lines_of_progress(printed, reason):
     assert replacing._describe_error(subprocess.CalledProcessError(1, "program", stderr=printed)) == reason
+
+
+@pytest.mark.parametrize("before", ["encryption: null\nname: m1\n", "name: m1"])
+def test_a_rollback_keeps_the_key_that_secrets_may_have_by_then(tmp_path, monkeypatch, before):
+    etc, prefix = tmp_path / "etc", tmp_path / "kybern"
+    etc.mkdir()
+    (etc / "master.yaml").write_text(before)
+    install("old", prefix)
+    (module := prefix / "lib/python3.11/site-packages/kybern/config/encryption.py").parent.mkdir(parents=True)
+    module.touch()
+
+    def restart(prefix):
+        if version_in(prefix) == "new":
+            (etc / "master.yaml").write_text("name: m1\nencryption: /etc/kybern/pki/encryption.key\nnew: true\n")
+            raise replacing.UpgradeError("the node does not serve")
+
+    monkeypatch.setattr(replacing, "ETC", etc)
+    monkeypatch.setattr(replacing, "UNITS", tmp_path / "units")
+    monkeypatch.setattr(replacing, "restart", restart)
+    monkeypatch.setattr(replacing, "_install", lambda _, prefix: install("new", prefix))
+    monkeypatch.setattr(subprocess, "run", lambda *_, **__: SimpleNamespace(returncode=0))
+    with pytest.raises(replacing.UpgradeError, match="the old version is running again"):
+        replacing.replace(tmp_path / "wheel", prefix)
+    assert (etc / "master.yaml").read_text() == "name: m1\nencryption: /etc/kybern/pki/encryption.key\n"

@@ -15,7 +15,7 @@ from kybern.client.encrypted import EncryptedStore, Keyring, problem
 from kybern.client.memory_store import MemoryStore
 from kybern.client.reencryption import reencrypt
 from kybern.client.store import Delete, Put, prefix_end
-from kybern.config.encryption import example, read
+from kybern.config.encryption import Key, for_secrets, read, render
 from kybern.daemon import StartupError
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
@@ -23,6 +23,7 @@ from master.auth import users
 
 PLACE = b"/registry/secrets/team/door"
 PLAIN = b'{"kind":"Secret","data":{"code":"c2VzYW1l"}}'
+FIRST = render(for_secrets(Key("secretbox", "first", b"1" * 32)))
 
 
 def key(name: str, size: int = 32) -> dict[str, str]:
@@ -99,7 +100,7 @@ async def test_key_rotation_and_missing_key(tmp_path: Path) -> None:
 
     await served(None, make)
     assert b"c2VzYW1l" in await stored()
-    (tmp_path / "first").write_text(example("first", b"1" * 32), encoding="utf-8")
+    (tmp_path / "first").write_text(FIRST, encoding="utf-8")
     first = Keyring(read(tmp_path / "first"))
     # What was stored before is read as it is, and written anew on demand.
     assert await served(first, look) == {"code": "c2VzYW1l"}
@@ -107,7 +108,7 @@ async def test_key_rotation_and_missing_key(tmp_path: Path) -> None:
     assert (await stored()).startswith(b"kybern:enc:secretbox:first:")
     assert (await reencrypt(store, first, rewrite=True)).rewritten == 0
     assert await served(first, look) == {"code": "c2VzYW1l"}
-    [rule] = msgspec.yaml.decode(example("first", b"1" * 32))["resources"]
+    [rule] = msgspec.yaml.decode(FIRST)["resources"]
     both = keyring(tmp_path, {"aesgcm": {"keys": [key("new")]}}, *rule["providers"])
     assert await served(both, look) == {"code": "c2VzYW1l"}
     assert (await reencrypt(store, both, rewrite=True)).keys["aesgcm/new"] == 1

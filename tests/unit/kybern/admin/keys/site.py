@@ -14,7 +14,7 @@ import pytest
 
 from kybern import pki
 from kybern.admin.fleet import maintenance, up
-from kybern.admin.fleet.access import masters
+from kybern.admin.fleet.access import keys, masters
 from kybern.admin.fleet.connection.shell import HostError, Shell
 from kybern.admin.fleet.connection.ssh import Connections
 from kybern.admin.fleet.maintenance import Fleet
@@ -26,6 +26,7 @@ from kybern.admin.keys import encrypt_command, lock_out_record, on_master, remot
 from kybern.admin.keys.lock_out_record import LockOut
 from kybern.bootstrap import bundles, membership
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions
+from kybern.config.encryption import Key, keys_in
 from kybern.version import version
 
 MASTERS = {"m1": "192.0.2.1", "m2": "192.0.2.2"}
@@ -46,6 +47,7 @@ class Site:
         self.said: list[str] = []
         self.login_keys: frozenset[str] | None = frozenset({"SHA256:own"})
         self.accounts: list[str] = []
+        self.saved_keys: set[Key] = set()
         # The masters' records of a lock-out.
         self.lock_outs: dict[str, LockOut | None] = {}
         # Called with a description of each change, once that has been made.
@@ -63,6 +65,7 @@ class Site:
             (masters, "until_serving", self._status),
             (up, "update_kubeconfig", _nothing),
             (Shell, "change", _nothing),
+            (keys, "save", self._save_keys),
             (lock_out_record, "read", self._read_lock_out),
             (remote, "check_node", _nothing),
             (remote, "ask", self._ask),
@@ -86,7 +89,8 @@ class Site:
         until_done(lambda: replace_ca_command.replace_cas(request, self.connections(), options, self.said.append))
 
     def encrypt(self, *, rotate: bool = False) -> None:
-        until_done(lambda: encrypt_command.encrypt(Inventory(), self.connections(), self.said.append, rotate=rotate))
+        request = up.Request(Inventory(), self.root, [self.root / "kubeconfig"])
+        until_done(lambda: encrypt_command.encrypt(request, self.connections(), self.said.append, rotate=rotate))
 
     def connections(self) -> Connections:
         failures = {name: HostError(f"{name}: cannot log in") for name in self.unreachable}
@@ -111,6 +115,9 @@ class Site:
             )
             machines.append(Machine(name, Host(name), Facts(name, (), version=self.versions[name], membership=member)))
         return Fleet(machines, machines[0].member)
+
+    async def _save_keys(self, master: Shell, *_: object) -> None:
+        self.saved_keys.update(keys_in(self.root / master.name / "pki/encryption.key"))
 
     async def _read_lock_out(self, *_: object) -> LockOut | None:
         return max(filter(None, self.lock_outs.values()), key=lambda record: record.revision, default=None)

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from kybern.admin.keys.encryption_files import EncryptionState, read_state
-from kybern.cli.main import run
+from kybern.admin.keys.encryption_files import read_state
+from kybern.config.encryption import Key, for_secrets, render
 from kybern.errors import UserError
 from tests.unit.kybern.admin.keys.site import MASTERS, KilledError, Site
 
 
 @pytest.mark.slow
 def test_every_master_can_always_read_what_the_others_write(site: Site) -> None:
-    running = {master: EncryptionState().rule for master in MASTERS}
+    running = {master: read_state(site.root / master).rule for master in MASTERS}
     seen = set[object]()
 
     def kill_once(change: str) -> None:
@@ -26,15 +26,18 @@ def test_every_master_can_always_read_what_the_others_write(site: Site) -> None:
             raise KilledError
 
     site.after_change = kill_once
-    for rotate, names in ((False, ["key1"]), (False, ["key1"]), (True, ["key2", "key1"])):
+    for rotate, count in ((False, 1), (True, 2), (True, 3)):
+        before = running["m1"].keys
         site.encrypt(rotate=rotate)
         assert running["m1"] == running["m2"]
-        assert [key.name for key in running["m1"].keys] == names
+        assert (len(running["m1"].keys), running["m1"].keys[-len(before) :]) == (count, before)
         assert running["m1"].writing == running["m1"].keys[0]
+        assert site.saved_keys == set(running["m1"].keys)
 
 
 def test_two_keys_of_one_name_are_not_overwritten(site: Site) -> None:
-    for master in MASTERS:
-        assert run(["encryption", "enable", f"--dir={site.root / master}"]) == 0
+    for number, master in enumerate(MASTERS):
+        key = Key("secretbox", "key1", bytes([number]) * 32)
+        (site.root / master / "pki/encryption.key").write_text(render(for_secrets(key)))
     with pytest.raises(UserError, match="contradict"):
         site.encrypt()

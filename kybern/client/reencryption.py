@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import msgspec
 
 from kybern.client.encrypted import REGISTRY, Keyring, problem, sealed_with
-from kybern.client.store import Compare, Get, KeyValue, Put, StoreClient, Target, prefix_end
+from kybern.client.store import Compare, Delete, Get, KeyValue, Put, StoreClient, Target, prefix_end
 
 _PAGE_SIZE = 500
 _PREFIX = b"/kybern/encryption/"
@@ -67,6 +67,11 @@ async def request_purge(store: StoreClient) -> None:
 async def record_rewritten(store: StoreClient) -> None:
     """Record that the masters have rewritten the Secrets, and request a purge, unless another master has done so."""
     await store.txn([Compare(_REWRITTEN, Target.VERSION, 0)], [Put(_REWRITTEN, b"true", reserve=True), _new_request()])
+
+
+async def forget_rewritten(store: StoreClient) -> None:
+    """Have the masters rewrite the Secrets again."""
+    await store.txn([], [Delete(_REWRITTEN)])
 
 
 async def record_purged(store: StoreClient, master: str, request: KeyValue) -> None:

@@ -77,6 +77,8 @@ class Keeper:
             return
         key = await asyncio.to_thread(encryption_key.waiting_key, path)
         if key is not None and all_masters(await self._gather(), lambda report: key.name in report.encryption_keys):
+            # This master may have come to an encrypted cluster, and has written plain Secrets until now.
+            await reencryption.forget_rewritten(self._store)
             await asyncio.to_thread(encryption_key.begin_writing, path, key)
             log.info("all masters read with the key %s, so this master now encrypts Secrets with it", key.name)
 

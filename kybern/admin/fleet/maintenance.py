@@ -226,7 +226,7 @@ async def upgrade(choice: Upgrade, request: up.Request, connections: Connections
     if not order:
         report(f"Every machine has Kybern {target}{'' if broken else '; nothing was changed'}.")
         if not request.dry_run:
-            await _finish_encryption(first, request, report)
+            await keys.until_encrypted(first, request.inventory, request.kubeconfigs, report)
         return
     for machine in order:
         report(f"{machine.name}: from {machine.facts.version} to {target}")
@@ -254,7 +254,7 @@ async def upgrade(choice: Upgrade, request: up.Request, connections: Connections
     await rolling_upgrade.upgrade([shells[m.name] for m in order], wheel, report, around, drain=choice.drain)
     for line in up.unlisted(state, shells, request.file):
         report(f"{line} Until then it keeps its version.")
-    await _finish_encryption(first, request, report)
+    await keys.until_encrypted(first, request.inventory, request.kubeconfigs, report)
 
 
 @contextlib.asynccontextmanager
@@ -265,14 +265,6 @@ async def _saving_keys(
     yield
     if name in on_masters and await calling.abilities(on_masters[name], "keys"):
         await keys.save(on_masters[name], request.inventory, request.kubeconfigs, report)
-
-
-async def _finish_encryption(master: Shell, request: up.Request, report: Report) -> None:
-    """Save the keys, and wait until the masters have encrypted the store. After a downgrade, they would not."""
-    if await calling.abilities(master, "keys"):
-        await keys.save(master, request.inventory, request.kubeconfigs, report)
-        if await calling.ask(master, "until-encrypted", bool):
-            report("The Secrets are encrypted, in the store and in the masters' snapshots.")
 
 
 def _is_resumed(machines: Sequence[Machine], target: str, state: ClusterStatus) -> bool:

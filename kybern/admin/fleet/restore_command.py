@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from kybern import atomic_file
 from kybern.admin.backups.passwords import Passwords
 from kybern.admin.fleet import maintenance, up
-from kybern.admin.fleet.access import kubeconfig, masters
+from kybern.admin.fleet.access import keys, kubeconfig, masters
 from kybern.admin.fleet.connection import ssh
 from kybern.admin.fleet.connection.shell import HostError, Shell, on_all
 from kybern.admin.fleet.connection.ssh import Connections, Login
@@ -92,6 +92,7 @@ async def restore(choice: Restore, login: Login, request: up.Request, connection
         atomic_file.write(copy, request.file.read_bytes(), mode=0o644)
         report(f"The original's cluster file is now {copy}.")
     await up.up(dataclasses.replace(request, inventory=wanted, has_changed=True), connections, report)
+    await keys.until_encrypted(first, wanted, request.kubeconfigs, report)
     options = ["--take-over"] if choice.takes_over else []
     # The machine's lock is not taken, because this command only follows the masters' progress, perhaps for hours.
     async for line in first.lines(choice.command("--no-tokens", *options)):

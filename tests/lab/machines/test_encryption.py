@@ -193,7 +193,6 @@ def test_an_old_backup_is_encrypted_and_a_snapshot_needs_its_key(site: Site) -> 
     shown(
         laptop, f"kybern cluster restore /mnt/backup root@{spare.address} --file drill.yaml --backup {old} </dev/null"
     )
-    wait_for(lambda: not plain_copies([spare]), 300)
     assert_encrypted([spare])
 
     spare("systemctl stop kybern-master kybern-store; rm -r /var/lib/kybern/store")

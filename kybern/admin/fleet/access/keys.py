@@ -25,3 +25,15 @@ async def save(master: Shell, inventory: Inventory, kubeconfigs: Sequence[Path],
         report(warning(f"the keys that a restore needs are not saved; `kybern cluster up` tries again. {error}"))
         return
     saved_keys.save(kubeconfigs, keys, report)
+
+
+async def until_encrypted(master: Shell, inventory: Inventory, kubeconfigs: Sequence[Path], report: Report) -> None:
+    """Save the keys, and wait until the masters have encrypted the store. After a downgrade, they would not.
+
+    Raises:
+        HostError: when the masters do not finish that.
+    """
+    if await calling.abilities(master, "keys"):
+        await save(master, inventory, kubeconfigs, report)
+        if await calling.ask(master, "until-encrypted", bool):
+            report("The Secrets are encrypted, in the store and in the masters' snapshots.")

@@ -44,7 +44,8 @@ def started(file: Path) -> MasterConfig:
     return encryption_key.provide(file, load(file, MasterConfig))
 
 
-def test_no_master_encrypts_before_all_can_read_and_each_purges_afterwards(old, monkeypatch):
+@pytest.mark.parametrize("was_rewritten", [False, True])
+def test_no_master_encrypts_before_all_can_read_and_each_purges_afterwards(old, monkeypatch, was_rewritten):
     monkeypatch.setattr(purge, "purge", purged := AsyncMock())
     # The virtual clock would run on while a thread works.
     monkeypatch.setattr(asyncio, "to_thread", AsyncMock(side_effect=lambda call, *arguments: call(*arguments)))
@@ -68,6 +69,8 @@ def test_no_master_encrypts_before_all_can_read_and_each_purges_afterwards(old, 
             return (await store.range(PLACE)).items[0].value
 
         await store.txn([], [Put(PLACE, PLAIN)])
+        if was_rewritten:
+            await store.txn([], [Put(b"/kybern/encryption/rewritten", b"true")])
         async with asyncio.TaskGroup() as tasks:
             keepers = []
             assert await upgrade("m1") == PLAIN

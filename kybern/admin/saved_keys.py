@@ -31,7 +31,9 @@ from kybern.struct import Frozen
 
 FOLDER = "kybern-keys"
 _ID_LENGTH = 12
-_KEY, _PASSWORD, _DESTINATION = "encryption-key", "backup-password", "backup-destination"
+_KEY = "encryption-key"
+_PASSWORD = "backup-password"  # noqa: S105 - a file name
+_DESTINATION = "backup-destination"
 
 
 class Keys(Frozen):

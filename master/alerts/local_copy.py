@@ -20,7 +20,6 @@ from master.alerts.setup import Setup
 
 log = logging.getLogger(__name__)
 
-FILE = "alerts.copy"
 # This store key selects the encryption key for Secrets. No real object can have this name.
 _AS_IF_STORED_AT = b"/registry/secrets/kube-system/(alerts)"
 

@@ -11,7 +11,6 @@ from kybern.client.store import StoreClient
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster, MasterConfig
 from kybern.findings import Finding
-from master.alerts import local_copy
 from master.storage.lookup import Lookup
 
 
@@ -25,6 +24,9 @@ class Checks(Protocol):
     async def output(self, finding: Finding) -> Sequence[str]:
         """The last lines of output of the container that a finding is about."""
         ...
+
+
+COPY_FILE = "alerts.copy"
 
 
 @dataclass(frozen=True)
@@ -42,7 +44,7 @@ class MasterParts:
     @property
     def copy_path(self) -> Path:
         """The path of the local copy of the alerts. The file has secret URLs, so it is kept with the private keys."""
-        return self.config.service_account_key.with_name(local_copy.FILE)
+        return self.config.service_account_key.with_name(COPY_FILE)
 
 
 def is_on(cluster: Cluster) -> bool:

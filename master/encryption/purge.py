@@ -23,7 +23,7 @@ from kybern.errors import UserError
 from kybern.formats import snapshots
 from kybern.formats.snapshots import InvalidSnapshotError
 from kybern.pb.etcd import kv_pb2, kv_pb2_grpc, maintenance_pb2, maintenance_pb2_grpc
-from master.alerts import local_copy
+from master.alerts.parts import COPY_FILE
 
 log = logging.getLogger(__name__)
 
@@ -39,7 +39,10 @@ async def purge(config: MasterConfig, store: EtcdClient, keyring: Keyring, revis
     Raises:
         UserError, OSError, StartupError, StoreUnavailableError, StoreRefusedError: when something is left.
     """
-    await asyncio.to_thread(local_copy.encrypt, config.service_account_key.with_name(local_copy.FILE), keyring)
+    if (alerts := config.service_account_key.with_name(COPY_FILE)).exists():
+        from master.alerts import local_copy  # noqa: PLC0415 - a master without alerts does without their modules
+
+        await asyncio.to_thread(local_copy.encrypt, alerts, keyring)
     if (address := (await store.learn_members()).get(config.name)) is not None:
         await _forget_history(address, config.store_tls, revision)
     for path in await asyncio.to_thread(_snapshots_of, config.issuing_dir or config.tls.ca.parents[1]):

@@ -92,11 +92,11 @@ async def restore(choice: Restore, login: Login, request: up.Request, connection
         atomic_file.write(copy, request.file.read_bytes(), mode=0o644)
         report(f"The original's cluster file is now {copy}.")
     await up.up(dataclasses.replace(request, inventory=wanted, has_changed=True), connections, report)
-    await keys.until_encrypted(first, wanted, request.kubeconfigs, report)
     options = ["--take-over"] if choice.takes_over else []
     # The machine's lock is not taken, because this command only follows the masters' progress, perhaps for hours.
     async for line in first.lines(choice.command("--no-tokens", *options)):
         report(line)
+    await keys.until_encrypted(first, wanted, request.kubeconfigs, report)
     # The setting is read, because an earlier run may have ended the drill. A failure only costs this hint.
     with contextlib.suppress(HostError):
         if (await masters.settings(first, wanted)).get("drill"):

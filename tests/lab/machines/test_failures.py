@@ -147,10 +147,6 @@ def test_one_master_continues_when_the_majority_is_lost(site: Site) -> None:
 def test_an_encrypted_backup_is_verified_and_restored(site: Site) -> None:
     m1 = site["m1"]
     m1(ADMIN + "kubectl create secret generic before-the-copy --from-literal=a=b")
-    enable, restart, rewrite = session("docs/reference/on-a-server.md", "Encrypt Secrets with one master")
-    m1(f"{enable} && {restart}")
-    until_serving(m1, 3)
-    m1(rewrite)
     m1(typed("sudo kybern store snapshot save now.snapshot"))
     m1(typed("sudo kybern store snapshot list"))
     assert "can be restored" in m1(typed("sudo kybern store snapshot compare") + " now.snapshot")

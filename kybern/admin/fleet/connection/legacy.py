@@ -49,6 +49,8 @@ async def answer(shell: Shell, call: str, argument: object) -> str:
 
 
 async def _abilities(shell: Shell, wanted: Sequence[Ability]) -> str:
+    # A machine without `kybern call` lacks the abilities that came later.
+    wanted = [name for name in wanted if name in _WORDS]
     probes = (f"if kybern {_WORDS[name]} --help >/dev/null; then echo {name}; else [ $? = 2 ]; fi" for name in wanted)
     return _json((await shell.ask("\n".join(probes))).split())
 

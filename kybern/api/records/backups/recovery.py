@@ -21,7 +21,7 @@ NAMESPACE = "kube-system"
 BACKUPS = "cluster-backup"
 STATUS = "status"
 REQUEST = "request"
-# Its key for the `Admitted` of the last backup. A master of 0.6.0 would drop that from the status.
+# Its key for the `Admitted` of the last backup.
 ADMITTED = "admitted"
 # The ConfigMap that a restored cluster has, and the key of its `Recovery` record.
 RECOVERY = "cluster-recovery"

@@ -3,13 +3,16 @@
 import io
 import os
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from kybern.admin import saved_keys
 from kybern.admin.backups.passwords import WRONG_PASSWORD
 from kybern.admin.saved_keys import Keys
+from kybern.api.errors import Reason, StatusError
 from kybern.cli.util.backup_access import passwords_for
+from kybern.cli.util.backup_password import save_or_remind
 from kybern.config.encryption import Key
 from kybern.errors import UserError
 
@@ -79,3 +82,17 @@ async def test_the_user_is_asked_only_if_no_saved_password_opens_the_backups(
         await choose("newer")
     monkeypatch.setattr("sys.stdin", io.StringIO("newer\n"))
     assert await choose("newer") == "newer"
+
+
+async def test_a_command_saves_the_password_unless_it_is_a_masters_or_a_tenants(
+    kubeconfig: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    answers = [StatusError(403, Reason.FORBIDDEN, "no"), Keys("kybern", OURS, "/mnt/a", "1")]
+    monkeypatch.setattr(saved_keys, "of_cluster", AsyncMock(side_effect=answers))
+    (tmp_path / "master.yaml").touch()
+    await save_or_remind(Mock(), tmp_path / "admin.kubeconfig", tmp_path)
+    assert "Keep a copy outside the cluster" in capsys.readouterr().out
+    await save_or_remind(Mock(), kubeconfig, tmp_path)
+    assert (capsys.readouterr(), list(tmp_path.rglob("kybern-keys"))) == (("", ""), [])
+    await save_or_remind(Mock(), kubeconfig, tmp_path)
+    assert passwords_for("/mnt/a", None).known == ["1"]

@@ -38,7 +38,9 @@ def test_keys_are_in_the_form_that_every_client_library_reads(first: Path) -> No
     user = yaml.safe_load((first / "admin.kubeconfig").read_text())["users"][0]["user"]
     keys = {path.name: path.read_bytes() for path in first.glob("pki/*.key")}
     keys["kubeconfig"] = base64.b64decode(user["client-key-data"])
-    assert {name for name, key in keys.items() if not key.startswith(b"-----BEGIN EC PRIVATE KEY-----")} == set()
+    assert {name for name, key in keys.items() if not key.startswith(b"-----BEGIN EC PRIVATE KEY-----")} == {
+        "encryption.key"
+    }
 
 
 def test_identities_are_the_documented_ones(first: Path) -> None:
@@ -56,7 +58,7 @@ def test_identities_are_the_documented_ones(first: Path) -> None:
 
 def test_private_files_are_readable_by_their_owner_alone(first: Path) -> None:
     private = [*first.glob("pki/*.key"), first / "admin.kubeconfig"]
-    assert len(private) == 9
+    assert len(private) == 10
     for path in private:
         assert stat.S_IMODE(path.stat().st_mode) == 0o600, path
     assert stat.S_IMODE((first / "pki").stat().st_mode) == 0o700

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from kybern.admin.fleet import destroy_command, recover_command, restore_command, up
-from kybern.admin.fleet.access import kubeconfig, masters
+from kybern.admin.fleet.access import keys, kubeconfig, masters
 from kybern.admin.fleet.connection.shell import HostError, Shell
 from kybern.admin.fleet.connection.ssh import Connections, Login
 from kybern.admin.fleet.planning import facts, inventory
@@ -117,9 +117,11 @@ async def test_an_ending_names_the_data_that_the_api_does_not_know(site, tmp_pat
     assert folders == ["pvc-forgotten", "pvc-deleted"]
 
 
-async def test_an_ending_says_how_to_save_the_password_of_the_backups(site):
+async def test_an_ending_first_saves_the_password_of_the_backups(site, monkeypatch):
+    changes_before = []
+    monkeypatch.setattr(keys, "save", AsyncMock(side_effect=lambda *_: changes_before.append(len(site.changes))))
     await destroy_command.destroy(destroy_command.Options(site.warning.extend), *site.arguments(m1=ours(1)))
-    assert any("kybern backup password" in line for line in site.warning)
+    assert (changes_before, len(site.changes)) == ([0], 1)
 
 
 async def test_an_ending_goes_on_without_a_master_and_names_the_folders(site, tmp_path):

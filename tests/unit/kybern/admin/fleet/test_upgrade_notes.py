@@ -14,7 +14,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from kybern.admin.fleet import maintenance, up
-from kybern.admin.fleet.access import masters
+from kybern.admin.fleet.access import keys, masters
 from kybern.admin.fleet.connection.shell import HostError, Shell, showing_progress
 from kybern.admin.fleet.connection.ssh import Connections
 from kybern.admin.fleet.planning.facts import Facts, Membership
@@ -149,6 +149,7 @@ async def steps_of_upgrade(monkeypatch, versions, *, dry_run=False, fails=False,
         (package, "own_wheel", lambda: None),
         (upgrade_notes, "describe_for_cluster", AsyncMock(return_value=["notes"])),
         (Shell, "change", change),
+        (keys, "until_encrypted", AsyncMock()),
         (rolling_upgrade, "upgrade", AsyncMock(side_effect=lambda *_, **__: lines.append("upgrade"))),
     ):
         monkeypatch.setattr(owner, name, fake)

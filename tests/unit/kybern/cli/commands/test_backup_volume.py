@@ -1,6 +1,5 @@
 """What the commands do with claims that are backed up together, and with backups that are not consistent."""
 
-import asyncio
 from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any
@@ -54,16 +53,6 @@ async def test_the_restore_of_a_namespace_names_a_backup_that_is_not_consistent(
     assert len(told) == 1
     assert "backup b1 of claim data is not consistent" in told[0]
     assert "the newest consistent one is a1" in told[0]
-
-
-@pytest.mark.parametrize("allowed", [True, False])
-def test_only_those_who_may_read_the_password_are_told_to_keep_it(monkeypatch, capsys, allowed):
-    review = b'{"status": {"allowed": true}}' if allowed else b'{"status": {"allowed": false}}'
-    requests = AsyncMock(api=Mock(ask=AsyncMock(return_value=review)))
-    requests.backups.return_value = requests.claims.return_value = []
-    monkeypatch.setattr(backup_volume, "run_requests", lambda run, *_, **__: asyncio.run(run(requests)))
-    backup_volume.list_backups()
-    assert ("kybern backup password" in capsys.readouterr().err) == allowed
 
 
 @pytest.mark.parametrize(

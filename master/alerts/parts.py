@@ -13,6 +13,8 @@ from kybern.config.models import Cluster, MasterConfig
 from kybern.findings import Finding
 from master.storage.lookup import Lookup
 
+COPY_FILE = "alerts.copy"
+
 
 class Checks(Protocol):
     """The interface of the health checks, from which alerting gets its findings."""
@@ -24,9 +26,6 @@ class Checks(Protocol):
     async def output(self, finding: Finding) -> Sequence[str]:
         """The last lines of output of the container that a finding is about."""
         ...
-
-
-COPY_FILE = "alerts.copy"
 
 
 @dataclass(frozen=True)

@@ -102,7 +102,9 @@ def import_(
     name: Annotated[str, typer.Option("--namespace", "-n", help="Give the namespace another name.")] = "",
     storage_class: Annotated[
         list[str] | None,
-        typer.Option(metavar="OLD=NEW", help="Replace a class. Default: the target's default, if it lacks the class."),
+        typer.Option(
+            metavar="OLD=NEW", help="Replace a class. Only the source's default becomes the target's by itself."
+        ),
     ] = None,
     ingress_class: Annotated[list[str] | None, typer.Option(metavar="OLD=NEW", help="The same for Ingresses.")] = None,
     to: Annotated[str, typer.Option("--to", metavar="NODE", help="The node that gets the claims' files.")] = "",

@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from kybern.admin.backups.passwords import Passwords
 from kybern.admin.fleet import destroy_command, recover_command, restore_command, up
 from kybern.admin.fleet.access import keys, kubeconfig, masters
 from kybern.admin.fleet.connection.shell import HostError, Shell
@@ -140,7 +141,7 @@ async def test_an_ending_goes_on_without_a_master_and_names_the_folders(site, tm
 async def test_a_drill_takes_neither_a_machine_nor_the_file_of_the_original(site, first, problem):
     with pytest.raises(UserError, match=problem):
         await restore_command.restore(
-            restore_command.Restore("/backup", "secret", {}), Login(), *site.arguments(m1=first)
+            restore_command.Restore("/backup", Passwords(["secret"]), {}), Login(), *site.arguments(m1=first)
         )
     assert site.changes == []
 
@@ -157,7 +158,7 @@ async def restore_again(site, monkeypatch, revision, file_id, *, is_drill=False,
     first = ours(1, restore_id="1", record=Record("abc-1", revision))
     request, reached, _ = site.arguments(m1=dataclasses.replace(first, files={"master.yaml": b"{}"}))
     request = dataclasses.replace(request, loaded=Inventory(id=file_id) if file_id else None)
-    choice, output = restore_command.Restore("/backup", "secret", {}, takes_over=takes_over), list[str]()
+    choice, output = restore_command.Restore("/backup", Passwords(["secret"]), {}, takes_over=takes_over), list[str]()
     site.file.touch()
     await restore_command.restore(choice, Login(), request, reached, output.append)
     return "\n".join(output)

@@ -41,7 +41,9 @@ def test_a_removal_starts_one_backup_and_a_new_user_none(schedule, monkeypatch):
 
         await client.create(resources.NAMESPACES, {"metadata": {"name": "kube-system"}})
         settings = LiveSettings(Cluster(volume_backup=VolumeBackup("/mnt/backup", schedule=schedule)))
-        keep = keeper.keep(SimpleNamespace(name="m1"), client, MemoryStore(), settings, Mock(), Mock())
+        config = Mock()
+        config.name = "m1"
+        keep = keeper.keep(config, client, MemoryStore(), settings, Mock(), Mock())
         async with background(keep):
             assert await backups_after(resources.SERVICE_ACCOUNTS, USERS_NAMESPACE, "ada") == 0
             assert await revoke("before-any-backup") == 0

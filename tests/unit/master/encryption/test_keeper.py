@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 from pathlib import Path
+from typing import cast
 from unittest.mock import AsyncMock
 
 import pytest
@@ -11,6 +12,7 @@ from kybern.bootstrap import bundles, encryption_key
 from kybern.bootstrap.health_checks import StoreStatus
 from kybern.client import reencryption
 from kybern.client.encrypted import EncryptedStore, MasterKeyring
+from kybern.client.etcd import EtcdClient
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Put
 from kybern.clock import run_virtual
@@ -64,7 +66,7 @@ def test_no_master_encrypts_before_all_can_read_and_each_purges_afterwards(old, 
         async def upgrade(name):
             config = started(old[name])
             serving[name] = MasterKeyring(config.encryption)
-            keepers.append(tasks.create_task(Keeper(config, store, gather).run()))
+            keepers.append(tasks.create_task(Keeper(config, cast(EtcdClient, store), gather).run()))
             await asyncio.sleep(120)
             return (await store.range(PLACE)).items[0].value
 
@@ -72,7 +74,7 @@ def test_no_master_encrypts_before_all_can_read_and_each_purges_afterwards(old, 
         if was_rewritten:
             await store.txn([], [Put(b"/kybern/encryption/rewritten", b"true")])
         async with asyncio.TaskGroup() as tasks:
-            keepers = []
+            keepers: list[asyncio.Task[None]] = []
             assert await upgrade("m1") == PLAIN
             assert (serving["m1"].encrypts_secrets, purged.await_count) == (False, 0)
             assert PLAIN not in await upgrade("m2")
@@ -107,6 +109,7 @@ def test_a_master_that_is_silent_unknown_or_joining_holds_the_others_back(plane,
 
 def test_a_users_choice_of_plain_text_stays(old):
     path = started(old["m1"]).encryption
+    assert path is not None
     path.write_text(own := path.read_text().removeprefix(encryption.WAITING))
     assert started(old["m1"]).encryption == path
     assert (path.read_text(), encryption_key.waiting_key(path)) == (own, None)
@@ -114,8 +117,10 @@ def test_a_users_choice_of_plain_text_stays(old):
 
 def test_the_keys_of_a_file_that_the_configuration_no_longer_names_are_kept(old):
     key = encryption.new_key(b"1" * 32)
-    old["m1"].with_name("pki").joinpath("encryption.key").write_text(encryption.render(encryption.for_secrets(key)))
-    assert encryption_key.waiting_key(started(old["m1"]).encryption) == key
+    path = old["m1"].with_name("pki") / "encryption.key"
+    path.write_text(encryption.render(encryption.for_secrets(key)))
+    assert started(old["m1"]).encryption == path
+    assert encryption_key.waiting_key(path) == key
 
 
 def test_a_master_that_cannot_keep_a_key_starts_without_one(old, caplog):

@@ -6,6 +6,7 @@ The file is kept with the master's private keys, and is encrypted if Secrets are
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from pathlib import Path
 
@@ -29,6 +30,14 @@ class Saved(Frozen):
     setup: Setup
     stored: dict[str, Alert]
     unsaved: dict[str, Alert]
+
+
+def encrypt(path: Path, keyring: Keyring) -> None:
+    """Encrypt the file if it was written before Secrets were encrypted. Blocks, and raises OSError."""
+    with contextlib.suppress(FileNotFoundError):
+        data = path.read_bytes()
+        if (sealed := keyring.seal_if_plain(_AS_IF_STORED_AT, data)) != data:
+            atomic_file.write(path, sealed)
 
 
 class LocalCopy:

@@ -13,6 +13,8 @@ from kybern.config.models import Cluster, MasterConfig
 from kybern.findings import Finding
 from master.storage.lookup import Lookup
 
+COPY_FILE = "alerts.copy"
+
 
 class Checks(Protocol):
     """The interface of the health checks, from which alerting gets its findings."""
@@ -41,7 +43,7 @@ class MasterParts:
     @property
     def copy_path(self) -> Path:
         """The path of the local copy of the alerts. The file has secret URLs, so it is kept with the private keys."""
-        return self.config.service_account_key.with_name("alerts.copy")
+        return self.config.service_account_key.with_name(COPY_FILE)
 
 
 def is_on(cluster: Cluster) -> bool:

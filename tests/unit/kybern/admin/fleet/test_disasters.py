@@ -7,8 +7,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from kybern.admin.backups.passwords import Passwords
 from kybern.admin.fleet import destroy_command, recover_command, restore_command, up
-from kybern.admin.fleet.access import kubeconfig, masters
+from kybern.admin.fleet.access import keys, kubeconfig, masters
 from kybern.admin.fleet.connection.shell import HostError, Shell
 from kybern.admin.fleet.connection.ssh import Connections, Login
 from kybern.admin.fleet.planning import facts, inventory
@@ -117,9 +118,11 @@ async def test_an_ending_names_the_data_that_the_api_does_not_know(site, tmp_pat
     assert folders == ["pvc-forgotten", "pvc-deleted"]
 
 
-async def test_an_ending_says_how_to_save_the_password_of_the_backups(site):
+async def test_an_ending_first_saves_the_password_of_the_backups(site, monkeypatch):
+    changes_before = []
+    monkeypatch.setattr(keys, "save", AsyncMock(side_effect=lambda *_: changes_before.append(len(site.changes))))
     await destroy_command.destroy(destroy_command.Options(site.warning.extend), *site.arguments(m1=ours(1)))
-    assert any("kybern backup password" in line for line in site.warning)
+    assert (changes_before, len(site.changes)) == ([0], 1)
 
 
 async def test_an_ending_goes_on_without_a_master_and_names_the_folders(site, tmp_path):
@@ -138,7 +141,7 @@ async def test_an_ending_goes_on_without_a_master_and_names_the_folders(site, tm
 async def test_a_drill_takes_neither_a_machine_nor_the_file_of_the_original(site, first, problem):
     with pytest.raises(UserError, match=problem):
         await restore_command.restore(
-            restore_command.Restore("/backup", "secret", {}), Login(), *site.arguments(m1=first)
+            restore_command.Restore("/backup", Passwords(["secret"]), {}), Login(), *site.arguments(m1=first)
         )
     assert site.changes == []
 
@@ -155,7 +158,7 @@ async def restore_again(site, monkeypatch, revision, file_id, *, is_drill=False,
     first = ours(1, restore_id="1", record=Record("abc-1", revision))
     request, reached, _ = site.arguments(m1=dataclasses.replace(first, files={"master.yaml": b"{}"}))
     request = dataclasses.replace(request, loaded=Inventory(id=file_id) if file_id else None)
-    choice, output = restore_command.Restore("/backup", "secret", {}, takes_over=takes_over), list[str]()
+    choice, output = restore_command.Restore("/backup", Passwords(["secret"]), {}, takes_over=takes_over), list[str]()
     site.file.touch()
     await restore_command.restore(choice, Login(), request, reached, output.append)
     return "\n".join(output)

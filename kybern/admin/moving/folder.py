@@ -74,6 +74,8 @@ class Index(msgspec.Struct, rename="camel", kw_only=True):
     images: list[Image] = []
     # The objects' managedFields, by `key_of`. Without them, server-side apply, as in Helm 4, would report conflicts.
     managers: dict[str, list[dict[str, Any]]] = {}
+    # By kind, the source's default storage and Ingress class, as far as the export could tell.
+    default_classes: dict[str, str] = {}
     # The lines for REPORT.txt.
     notes: list[str] = []
 

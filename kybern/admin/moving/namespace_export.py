@@ -23,7 +23,7 @@ from pathlib import Path
 from kybern import atomic_file
 from kybern.admin.backups.restoring import images as saved_images
 from kybern.admin.backups.restoring.namespace_plan import stale_warnings
-from kybern.admin.moving import folder, objects, oci_layout, stopped_workloads
+from kybern.admin.moving import classes, folder, objects, oci_layout, stopped_workloads
 from kybern.admin.moving.folder import Archive, Image, Index
 from kybern.admin.moving.sources import Origin, Snapshot
 from kybern.admin.reporting import Output
@@ -123,6 +123,7 @@ def _begin(path: Path, snapshot: Snapshot, own: Sequence[Stored], skip: Collecti
             *snapshot.notes,
         ],
     )  # fmt: skip
+    index.default_classes = {kind.kind: classes.default_among(snapshot.classes, kind) for kind in classes.MARKS}
     index.one_moment = snapshot.is_of_one_moment(volumes)
     index.notes += stale_warnings(own, name)
     index.notes += (_START_AGAIN + command for command in stopped_workloads.start_commands(snapshot.objects) if stops)

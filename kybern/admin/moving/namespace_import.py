@@ -42,7 +42,7 @@ from kybern.admin.volumes import archives
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api import resources, wellknown
 from kybern.api.errors import StatusError
-from kybern.api.helpers import default_classes, volume_binding
+from kybern.api.helpers import volume_binding
 from kybern.api.helpers.pods import pod_security
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.api.kinds.storage import STORAGE_CLASSES
@@ -192,13 +192,11 @@ class Importer:
     async def _map_classes(self, own: Sequence[Stored]) -> list[str]:
         """Give the objects the target's storage and Ingress classes, suspend CronJobs, and return notes on both."""
         api, options = self._api, self._options
-        storage = await classes.of_target(
-            api, STORAGE_CLASSES, default_classes.STORAGE, "--storage-class", options.storage_classes
-        )
+        storage = await classes.of_target(api, STORAGE_CLASSES, "--storage-class", options.storage_classes, self._index)
+        built_in = restrictions.BUILT_IN if self._is_kybern else ""
         ingress = await classes.of_target(
-            api, resources.INGRESS_CLASSES, default_classes.INGRESS, "--ingress-class", options.ingress_classes,
-            restrictions.BUILT_IN if self._is_kybern else "",
-        )  # fmt: skip
+            api, resources.INGRESS_CLASSES, "--ingress-class", options.ingress_classes, self._index, built_in
+        )
         # A target without any Ingress class is accepted, because its controller can be installed later.
         ingress.names = ingress.names or None
         closed = [line for one in own for line in restrictions.check(one, ingress, is_kybern=self._is_kybern)]

@@ -22,7 +22,7 @@ from kybern.admin.backups.restoring import images as saved_images
 from kybern.admin.backups.restoring.namespace import find_backup
 from kybern.admin.backups.restoring.namespace_plan import Choice
 from kybern.admin.backups.restoring.source import Source, describe
-from kybern.admin.moving import discovery, objects, tar_pods
+from kybern.admin.moving import classes, discovery, objects, tar_pods
 from kybern.admin.reporting import Output
 from kybern.admin.volumes import archives, exports, targets
 from kybern.admin.volumes.exports import NoExportsError, Receiver
@@ -43,6 +43,7 @@ from kybern.backups.restore import namespace_objects
 from kybern.backups.restore.namespace_objects import pod_spec
 from kybern.claims.users import users_in
 from kybern.client.objects import ObjectsClient
+from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formatting import printable, several
 from kybern.images import manifests, pull
@@ -67,6 +68,8 @@ class Snapshot:
     # claim that nothing writes to agrees with any, and has no entry.
     moments: dict[str, str] = field(default_factory=dict)
     is_saved: bool = False
+    # The source's storage and Ingress classes, as far as the user may list them.
+    classes: list[Document] = field(default_factory=list)
 
     def is_of_one_moment(self, claims: Iterable[str]) -> bool:
         """Return whether the archives of these claims will agree with each other."""
@@ -147,6 +150,8 @@ class Cluster:
         with contextlib.suppress(StatusError):
             bindings = await api.documents(CLUSTER_ROLE_BINDINGS)
             snapshot.notes += _bindings_note([objects.stored(CLUSTER_ROLE_BINDINGS, each) for each in bindings], name)
+        for kind in classes.MARKS:
+            snapshot.classes += await classes.read(api, kind) or ()
         if self._is_kybern:
             await self._find_images(snapshot)
         return snapshot
@@ -255,6 +260,7 @@ class Saved:
         backup, state, every, namespace = found.backup, found.state, found.objects, found.namespace
         self._output.line(f"Reading {describe(backup)}.")
         snapshot = Snapshot(f"backup {backup.id}", namespace, every, saved_images.pushed_in(state), is_saved=True)
+        snapshot.classes += (one.document for one in every if one.plural in (kind.plural for kind in classes.MARKS))
         snapshot.notes += backup.warnings
         snapshot.notes += (f"Left out, because it cannot be read: {key}" for key in unreadable(state.keys, every, name))
         snapshot.notes += _bindings_note(every, name)

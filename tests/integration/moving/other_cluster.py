@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kybern.admin.moving import discovery, tar_pods
+from kybern.admin.moving import discovery, folder, tar_pods
 from kybern.api import resources
 from kybern.client import remote_command
 from kybern.client.objects import ObjectsClient, path
@@ -93,3 +93,10 @@ class Said:
 
     def progress(self, title: str, done: int = 0, total: int = 0) -> None:
         pass
+
+
+def with_defaults(path: Path, **defaults: str) -> None:
+    """Make an export look as if its source had had these default classes, by kind."""
+    index = folder.read_index(path)
+    index.default_classes = defaults
+    folder.write_index(path, index)

@@ -27,7 +27,7 @@ from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formats import manifest_yaml
 from tests.integration.logs.site import make
-from tests.integration.moving.other_cluster import OtherNodes, Said
+from tests.integration.moving.other_cluster import OtherNodes, Said, with_defaults
 from tests.integration.moving.rig import Site, fill, listing
 
 pytestmark = [pytest.mark.needs("namespaces"), pytest.mark.slow]
@@ -96,6 +96,7 @@ async def export(site: Site, path: Path, *, bearer: str = "", stop: bool = False
 
 
 async def import_(site: Site, path: Path, namespace: str = "copy", **options: Any) -> str:
+    with_defaults(path, StorageClass="local-path", IngressClass="traefik")
     async with site.api() as api:
         await Importer(api, path, Options(namespace, **options), said := Said()).run()
     return said.text
@@ -249,5 +250,5 @@ async def test_a_class_without_a_counterpart_or_a_default_is_refused(shop: Site,
     await shop.world.client.delete(STORAGE_CLASSES, "local")
     for name in ("one", "two"):
         await make(shop.world, STORAGE_CLASSES, {"metadata": {"name": name}, "provisioner": "example.org/disk"})
-    with pytest.raises(UserError, match="and no default"):
+    with pytest.raises(UserError, match="has no class local"):
         await import_(shop, out / "shop")

@@ -20,7 +20,7 @@ from kybern.client.objects import ObjectsClient
 from kybern.document import Document
 from kybern.errors import UserError
 from tests.integration.logs.site import make
-from tests.integration.moving.other_cluster import OtherNodes, Said
+from tests.integration.moving.other_cluster import OtherNodes, Said, with_defaults
 from tests.integration.moving.rig import Site
 
 pytestmark = [pytest.mark.needs("namespaces"), pytest.mark.slow]
@@ -119,6 +119,7 @@ async def test_an_import_names_the_ingress_that_kybern_will_close(site: Site, ou
     await site.namespace("shop")
     await ingress(site, "traefik.ingress.kubernetes.io/router.middlewares", ingressClassName="traefik")
     await export(site, out / "shop")
+    with_defaults(out / "shop", IngressClass="traefik")
     assert "ingress/admin will answer 403" in await import_(site, out / "shop")
 
 
@@ -133,6 +134,7 @@ async def test_a_restricted_ingress_goes_to_another_controller_only_by_the_users
     named = {"ingressClassName": old} if old else {}
     await ingress(site, "nginx.ingress.kubernetes.io/whitelist-source-range", **named)
     await export(site, out / "shop")
+    with_defaults(out / "shop", IngressClass="kybern")
     await make(site.world, resources.INGRESS_CLASSES, {"metadata": {"name": "other"}, "spec": {"controller": "a.b/c"}})
     monkeypatch.setattr(discovery, "is_kybern", never)
     with pytest.raises(UserError, match="ingress/admin restricts access") as refusal:

@@ -16,7 +16,7 @@ def check(key, old, default, given=(), *, is_kybern=False, by_annotation=False):
     annotations = {key: "basic"} | ({ANNOTATION_INGRESS_CLASS: old} if by_annotation else {})
     spec = {} if by_annotation else {"ingressClassName": old}
     document = {"metadata": {"name": "web", "namespace": "shop", "annotations": annotations}, "spec": spec}
-    target = Classes("--ingress-class", dict(given), ["kybern", "nginx"], default)
+    target = Classes("--ingress-class", dict(given), ["kybern", "nginx"], default, "traefik")
     return list(restrictions.check(objects.stored(resources.INGRESSES, document), target, is_kybern=is_kybern))
 
 

@@ -18,6 +18,11 @@ def cloud_socket(cluster: Cluster) -> str:
     return "" if has_external_cloud(cluster) else cluster.cloud_provider
 
 
+def may_balance_elsewhere(cluster: Cluster) -> bool:
+    """Return whether a cloud or another program may serve load balancers, and so may need their node ports."""
+    return bool(cluster.cloud_provider) or not cluster.load_balancer_addresses
+
+
 def balances_on_nodes(cluster: Cluster) -> bool:
     """Return whether Services of type LoadBalancer get the nodes' own addresses."""
     return NODES_OWN in cluster.load_balancer_addresses and not has_external_cloud(cluster)

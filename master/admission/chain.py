@@ -14,6 +14,7 @@ from master.admission.attributes import AdmissionRequest
 from master.admission.plugins.certificates import CertificateAdmission
 from master.admission.plugins.cloud_nodes import CloudNodes
 from master.admission.plugins.cluster_settings import ClusterSettings, RetentionStamps
+from master.admission.plugins.compose_node_ports import ComposeNodePorts
 from master.admission.plugins.copied_workloads import CopiedWorkloads
 from master.admission.plugins.default_classes import DefaultClasses, PriorityAdmission, RuntimeClassAdmission
 from master.admission.plugins.default_tolerations import DefaultTolerationSeconds
@@ -152,6 +153,7 @@ def default_chain(
             PodTopologyLabels(lookup),
             LimitRangerDefaults(lookup),
             DefaultClasses(lookup),
+            ComposeNodePorts(settings),
             RouteClaims(clock or SystemClock()),
             MadeByStamps(),
             TenantEvents(authorizer),

@@ -12,9 +12,11 @@ from datetime import timedelta
 from kybern import reasons
 from kybern.api import resources
 from kybern.api.kinds.apps import DAEMON_SETS, STATEFUL_SETS
+from kybern.api.records.compose.docker_network import is_default_policy
 from kybern.api.resources import PODS, Resource
 from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
+from kybern.api.types.policies import NetworkPolicy
 from kybern.explain.cluster_state import AnyObject, ClusterState, Connections, Ports
 from kybern.explain.dispatch import diagnose, with_events
 from kybern.explain.kinds.finalizers import explain_blocked
@@ -136,7 +138,9 @@ def _doubts(world: ClusterState, site: Site, asked: Sequence[Connections]) -> tu
     """
     if not asked:
         return ()
-    policies = tuple(policy.revision for policy in world.find(resources.NETWORK_POLICIES, Object, site.namespace))
+    listed = world.find(resources.NETWORK_POLICIES, NetworkPolicy, site.namespace)
+    # A default policy keeps out no proxy.
+    policies = tuple(policy.revision for policy in listed if not is_default_policy(policy.spec.pod_selector))
     has_errors = any(sample.counts.server_errors for sample in world.requests(site))
     if not policies and not has_errors:
         return ()

@@ -11,16 +11,18 @@ from kybern.api.records.compose import docker_network
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 
 PROJECT = LABEL_COMPOSE_PROJECT
-SERVICE = "compose.kybern.io/service"
+SERVICE = docker_network.SERVICE
 # The label that a one-off pod has instead of `SERVICE`, so that no Service selects it.
 ONE_OFF = "compose.kybern.io/one-off"
 SHARED_NETWORK = docker_network.SHARED_NETWORK
-NETWORK = "network.compose.kybern.io/"
+NETWORK = docker_network.NETWORK
 ALIAS = "alias.compose.kybern.io/"
 # A pod's annotation with the seconds of `healthcheck.start_period`, during which `ps` does not call it unhealthy.
 START_PERIOD = "compose.kybern.io/start-period"
 # Digest of the files and variables a pod uses, so that it is replaced when they change.
 CONTENTS = "compose.kybern.io/contents"
+# Ends the name of a config's Secret, because a secret of the file may have the config's name.
+CONFIG_SUFFIX = "-config"
 
 # Leaves room for the suffixes of pods and published Services.
 _MAX_LABEL_LENGTH = 50

@@ -149,7 +149,7 @@ SERVICE: Mapping[str, str] = {
     "cpuset": f"{_HOST}; `cpus` limits how much it gets",
     "credential_spec": "only for Windows containers",
     "device_cgroup_rules": _HOST,
-    "external_links": "put both services on an external network, or use the name SERVICE.PROJECT",
+    "external_links": "put both services on an external network",
     "isolation": "only for Windows containers",
     "mac_address": "containers have addresses of their own",
     "mem_swappiness": _HOST,

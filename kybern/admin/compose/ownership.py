@@ -6,17 +6,14 @@ from collections.abc import Mapping
 from typing import Any
 
 from kybern.admin.compose import naming
+from kybern.api.records.compose import docker_network
 
 Document = Mapping[str, Any]
 # This label marks the objects that match nothing in the Compose file: copies of mounted files, and our own records.
 ROLE = "compose.kybern.io/role"
 COPY = "copy"
 RECORD = "record"
-
-
-def field_manager(project: str) -> str:
-    """Return a project's field manager. Each has its own, so that it cannot take another's objects by accident."""
-    return f"kybern-compose-{project}"
+field_manager = docker_network.field_manager
 
 
 def role_of(document: Document) -> str:

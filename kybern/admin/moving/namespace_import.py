@@ -187,7 +187,10 @@ class Importer:
                 own.append(one)
             else:
                 namespace = one
-        return namespace, own, saved
+        policies = list(namespace_objects.lacking_policies(own)) if self._is_kybern else []
+        for one in policies:
+            annotate(one.document, {IMPORTED_FROM: self._index.id})
+        return namespace, [*policies, *own], saved
 
     async def _map_classes(self, own: Sequence[Stored]) -> list[str]:
         """Give the objects the target's storage and Ingress classes, suspend CronJobs, and return notes on both."""

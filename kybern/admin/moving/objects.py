@@ -12,7 +12,7 @@ from kybern.api import resources, wellknown
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.api.records.backups import recovery, volume_transfers
 from kybern.api.records.backups.volume_backups import SCHEDULE
-from kybern.api.records.compose import like_docker
+from kybern.api.records.compose import like_docker, node_ports
 from kybern.api.records.import_marks import IMPORTED_FROM
 from kybern.api.resources import Resource
 from kybern.backups.cluster_state import Stored
@@ -75,6 +75,9 @@ def portable(one: Stored, namespace: str) -> Document:
             document["spec"].pop(field, None)
     elif one.plural == "services":
         _, document, _ = namespace_objects.service_variants(document, renamed=False)
+        # The target decides anew, because its load balancers may need node ports.
+        if node_ports.is_left_to_cluster(one.document) and "managedFields" in one.metadata:
+            document["spec"].pop(node_ports.ALLOCATE, None)
     elif one.plural == "statefulsets":
         for template in document["spec"].get("volumeClaimTemplates") or ():
             template.pop("status", None)

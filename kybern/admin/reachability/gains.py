@@ -25,7 +25,6 @@ from kybern.admin.reachability.guards import Guard
 from kybern.admin.reachability.ways import Door, Namespace, Ref, Url, Way
 
 _Document = Mapping[str, Any]
-_DENY_ALL = {"kind": "NetworkPolicy", "metadata": {"name": ""}, "spec": {}}
 
 
 @dataclass(frozen=True)
@@ -80,14 +79,10 @@ def find_gains(
     return list(gains.values())
 
 
-def first_ways(objects: Iterable[_Document], *, was_isolated: bool) -> list[Comparison]:
-    """Return all sites and published ports as gains, as if the namespace had had none before.
-
-    The pod network is open by default, so it is a gain only if NetworkPolicies had closed it (`was_isolated`).
-    """
+def first_ways(objects: Iterable[_Document]) -> list[Comparison]:
+    """Return all sites and published ports as gains, as if the namespace had had none before."""
     objects = list(objects)
-    closed = [each for each in objects if each["kind"] not in ("Ingress", "Service")]
-    return find_gains([*closed, *([_DENY_ALL] if was_isolated else [])], objects)
+    return find_gains([each for each in objects if each["kind"] not in ("Ingress", "Service")], objects)
 
 
 def compare(

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from kybern.admin.reachability.guards import EVERYBODY, Audience, of_ingress, of_service
 from kybern.api import selectors
 from kybern.api.helpers.pods import pod_security
+from kybern.api.records.compose.docker_network import DEFAULT_POLICY
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.records.ingress.ingress_order import plain_start, wildcard_of
 from kybern.api.types.acme import BUDGET_FACTOR
@@ -211,7 +212,10 @@ class Namespace:
             and (selector := selectors.from_label_selector(policy["spec"].get("podSelector") or {})) is not None
         ]
         for name, workload in self.workloads.items():
-            selecting = [(policy, spec) for policy, spec, selector in isolating if selector.matches(_labels(workload))]
+            # Default policies select the pods that no other policy selects, as if those had the label that marks them.
+            for labels in (_labels(workload), {**_labels(workload), DEFAULT_POLICY: "true"}):
+                if selecting := [(policy, spec) for policy, spec, selector in isolating if selector.matches(labels)]:
+                    break
             if not selecting:
                 yield Way(name, Door.PODS, Ref(workload["kind"], name))
             for policy, spec in selecting:

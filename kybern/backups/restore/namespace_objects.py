@@ -20,7 +20,8 @@ from kybern.api.kinds.core.volumes import PROVISIONED_BY, VOLUME_HOLD
 from kybern.api.records import replication
 from kybern.api.records.backups import namespace_uids, recovery, volume_transfers
 from kybern.api.records.backups.recovery import Awaited
-from kybern.api.records.compose.docker_network import SHARED_NETWORK
+from kybern.api.records.compose import isolation
+from kybern.api.records.compose.docker_network import REACHES, SHARED_NETWORK, field_manager
 from kybern.api.records.record_json import encode
 from kybern.api.records.users import accounts
 from kybern.api.types.ingresses import RESERVED_HOSTS
@@ -67,7 +68,27 @@ def select_objects(objects: Sequence[Stored], namespace: str) -> list[Stored]:
         # namespace's workloads.
         return place, -depth, "." in stored.plural
 
-    return sorted((stored for stored in own if _is_restored(stored, selecting)), key=rank)
+    restored = [stored for stored in own if _is_restored(stored, selecting)]
+    return sorted((*restored, *lacking_policies(restored)), key=rank)
+
+
+def lacking_policies(own: Sequence[Stored]) -> Iterator[Stored]:
+    """Yield the default policies that the Compose projects among a namespace's objects lack, as if they were saved.
+
+    Legacy (0.6.0): its backups and exports have none.
+    """
+    for policy in isolation.lacking([stored.document for stored in own if "." not in stored.plural]):
+        meta = policy["metadata"]
+        # Without its field manager, the project would not count the policy as its own, and `down` would leave it.
+        fields = {
+            "f:metadata": {"f:labels": {f"f:{key}": {} for key in meta["labels"]}},
+            "f:spec": {f"f:{key}": {} for key in policy["spec"]},
+        }
+        entry = {"manager": field_manager(isolation.project_of(policy)), "operation": "Apply"}
+        meta["managedFields"] = [
+            entry | {"apiVersion": policy["apiVersion"], "fieldsType": "FieldsV1", "fieldsV1": fields}
+        ]
+        yield Stored(f"/registry/networkpolicies/{meta['namespace']}/{meta['name']}".encode(), policy)
 
 
 def left_out(objects: Sequence[Stored], namespace: str) -> dict[str, list[Stored]]:
@@ -198,7 +219,7 @@ def rewrite(stored: Stored, target: str, backup: str) -> Document:
             labels.pop("kubernetes.io/metadata.name", None)
             # A renamed copy leaves the shared networks, on which it would use the original's databases and answer to
             # the original's names.
-            for key in [key for key in labels if key.startswith(SHARED_NETWORK) and source != target]:
+            for key in [key for key in labels if key.startswith((SHARED_NETWORK, REACHES)) and source != target]:
                 del labels[key]
             annotate(document, {namespace_uids.EARLIER_UIDS: None, RESTORING: None})
             annotate(document, {RESERVED_HOSTS: None} if source != target else {})

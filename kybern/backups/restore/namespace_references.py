@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import json
+
+from kybern.api.records.compose.docker_network import REACHES
 from kybern.api.records.ingress.ingress_annotations import NGINX, auth_secret, auth_service
 from kybern.backups.restore import per_node_volumes
 from kybern.document import Document
 
 
 def rename(document: Document, source: str, target: str) -> Document:
-    """Return a manifest whose per-node volumes, `auth-url` and `auth-secret` refer to the namespace `target`."""
+    """Return a manifest whose per-node volumes, guests, `auth-url` and `auth-secret` are the namespace `target`'s."""
     document = per_node_volumes.rename(document, source, target)
+    if document.get("kind") == "NetworkPolicy":
+        return dict(json.loads(json.dumps(document).replace(f'"{REACHES}{source}"', f'"{REACHES}{target}"')))
     annotations = dict(document["metadata"].get("annotations") or {})
     if source == target or document.get("kind") != "Ingress" or not annotations:
         return document

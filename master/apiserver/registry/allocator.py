@@ -17,6 +17,7 @@ from typing import Any
 from kybern.api import errors
 from kybern.api.errors import Cause, CauseType, StatusError
 from kybern.api.field_errors import forbidden, show
+from kybern.api.records.compose.node_ports import MAX_NODE_PORTS
 from kybern.api.resources import Resource
 from kybern.config.live import LiveSettings
 from kybern.config.rules.dualstack import ipv6_ranges
@@ -29,8 +30,6 @@ CLUSTER_IP = "clusterip"
 NODE_PORT = "nodeport"
 POD_CIDR = "podcidr"
 
-# All claims of an object must fit into one transaction (`master.storage.store.MAX_OPERATIONS`).
-MAX_NODE_PORTS = 120
 # Random guesses before the range is searched in order.
 _GUESSES = 16
 # The first nodes get their pod ranges in order, which people find easier to read. That takes knowing every range in

@@ -11,10 +11,10 @@ from kybern.api.decoding import MAX_DEPTH
 from kybern.api.errors import StatusError
 from kybern.api.kinds.apps import CONTROLLER_REVISIONS
 from kybern.api.patch import apply_patch, strategic
+from kybern.api.records.compose.node_ports import MAX_NODE_PORTS
 from kybern.api.schema import load
 from kybern.client.interface import PatchType
 from kybern.client.memory_store import MemoryStore
-from master.apiserver.registry.allocator import MAX_NODE_PORTS
 from master.interface import Body, Target, WriteOptions
 from store.mvcc.txn import MAX_OPS
 from tests.integration.apiserver.api import Api, pod, read, service

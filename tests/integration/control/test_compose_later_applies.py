@@ -105,7 +105,7 @@ async def test_pods_from_before_a_network_policy_join_it_together(shop: Shop, mo
         labels = shop.read(resources.DEPLOYMENTS, "web")["spec"]["template"]["metadata"]["labels"]
         return f"{naming.NETWORK}default" in labels
 
-    port, web = "ports: ['127.0.0.1:5432:5432']", "  web: {image: a}"
+    port, web = "expose: [5432]", "  web: {image: a}\nnetworks: {default: {internal: true}}"
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(networks, "policies", lambda *_: ())
         await shop.apply(port, web)

@@ -20,7 +20,6 @@ from tests.integration.control.compose_shop import open_shop, up_options
 RUN_WEB: dict[str, Any] = {"services": ["web"], "idle": ["web"]}
 RUN_TOOL: dict[str, Any] = {"services": ["tool"], "idle": ["tool"]}
 UP_DB: dict[str, Any] = {"services": ["db"]}
-OPEN, ISOLATED = "expose: [5432]", "ports: ['127.0.0.1:5432:5432']"
 
 
 @pytest.fixture
@@ -94,11 +93,10 @@ async def test_the_site_of_a_service_that_has_never_run_leaves_a_running_site_al
     assert await contents(shop) == before
 
 
-@pytest.mark.parametrize(
-    "rest", ["", "networks: {default: {driver_opts: {com.docker.network.bridge.enable_icc: '0'}}}"]
-)
+@pytest.mark.parametrize("rest", ["", "networks: {default: {name: shared}}"])
 async def test_a_run_leaves_the_policy_of_a_network_alone(shop, rest):
-    await shop.apply("ports: ['127.0.0.1:8080:80']", name="web")
+    silent = "networks: {default: {driver_opts: {com.docker.network.bridge.enable_icc: '0'}}}"
+    await shop.apply("ports: ['127.0.0.1:8080:80']", silent, name="web")
     before = await contents(shop)
 
     await shop.apply("expose: [80]", rest, up_options(prune=True, **RUN_WEB), "web")
@@ -189,8 +187,7 @@ async def test_run_publishes_a_service_that_is_down_only_on_request(shop, servic
     assert {name for _, name in await contents(shop)} & {"shop.test", "web-published"} == ways_in
 
 
-@pytest.mark.parametrize("steps", [(OPEN, ISOLATED), (ISOLATED, OPEN)], ids=["isolation comes", "isolation goes"])
-async def test_up_of_one_service_does_not_cut_the_others_off_from_it(shop, steps):
-    await shop.apply(steps[0], "  web: {image: b}")
+async def test_up_of_one_service_does_not_cut_the_others_off_from_it(shop):
+    await shop.apply("expose: [5432]", "  web: {image: b}")
     with pytest.raises(UserError, match="cut web off from the services"):
-        await shop.apply(steps[1], "  web: {image: b}", up_options(**UP_DB))
+        await shop.apply("networks: [default, x]", "  web: {image: b}\nnetworks: {x: }", up_options(**UP_DB))

@@ -29,6 +29,7 @@ from kybern.claims import fact_reader
 from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
+from tests.integration.control.older_project import assert_closed, older_project
 from tests.integration.control.served import serving
 from tests.integration.rest.serving import serve
 from tests.unit.kybern.backups.saved import DELETED, claim_and_volume, keys_of, pod_with, stored
@@ -382,3 +383,10 @@ async def test_the_advice_names_only_the_namespaces_own_data(cluster, monkeypatc
     monkeypatch.setattr(fact_reader, "read_trash", AsyncMock(return_value=([entry], "")))
     said = await cluster.restore(*data(), backups=[Backup("namesake", "data", NOW, namespace_uid=uid)])
     assert ("--from-trash entry" in said, "namesake" in said) == (is_named, is_named)
+
+
+@pytest.mark.parametrize(("target", "only"), [("shop", ()), ("copy", ()), ("shop", ("deploy/db", "svc/db-published"))])
+async def test_a_compose_project_of_an_older_backup_comes_back_closed(cluster, target, only):
+    said = await cluster.restore(*older_project(), target=target, only=only)
+    assert "error" not in said
+    assert_closed(cluster.client, target)

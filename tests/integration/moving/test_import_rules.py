@@ -15,6 +15,7 @@ from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS, ROLES
 from kybern.api.records.backups.volume_transfers import new_claim
 from kybern.backups.restore.per_node_volumes import FOLDER
 from kybern.errors import UserError
+from tests.integration.control.older_project import MANAGERS, assert_closed, older_project
 from tests.integration.logs.site import make
 from tests.integration.moving.other_cluster import OtherNodes, Said
 from tests.integration.ui.cluster import token
@@ -225,3 +226,10 @@ async def test_a_helm_chart_of_k3s_is_refused_with_what_replaces_it(site, out):
     with pytest.raises(UserError) as refusal:
         await import_into(site, out, "shop")
     assert "delete the object and use Helm" in refusal.value.hint
+
+
+async def test_a_compose_project_of_an_older_export_arrives_closed(site, out):
+    workload, service = older_project()
+    write_export(out, service.document, workload.document, managers={"Service/db-published": MANAGERS})
+    await import_into(site, out, "copy")
+    assert_closed(site.world.client, "copy")

@@ -19,6 +19,7 @@ from kybern.admin.reachability import ways
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.records.backups import namespace_uids, recovery
+from kybern.api.records.compose import isolation
 from kybern.api.records.import_marks import MOVED_OUT
 from kybern.api.resources import BUILT_IN, CONFIG_MAPS, PODS, SECRETS
 from kybern.backups.cluster_state import Stored
@@ -273,13 +274,16 @@ def _identity(stored: Stored) -> tuple[str, str]:
 def _with_dependents(own: Sequence[Stored], words: Sequence[str]) -> list[Stored]:
     """Return the objects that `words` name, the objects that they control, and the claims that they mount.
 
-    The claims are included because a workload that is restored without them would start with empty volumes.
+    The claims are included because a workload that is restored without them would start with empty volumes. Likewise,
+    a Compose service would be open to other projects without its project's policies.
     """
     named = [stored for stored in own if any(is_named(stored, word) for word in words)]
     taken = {stored.key: stored for stored in _with_controlled(own, named)}
     claims = {stored.name: stored for stored in own if stored.plural == "persistentvolumeclaims"}
     workloads = [s.document for s in taken.values() if namespace_objects.pod_spec(s) and not s.controller]
     taken |= {claim.key: claim for user in users_in(workloads, claims) if (claim := claims.get(user.claim))}
+    projects = set(map(isolation.project_of, workloads)) - {""}
+    taken |= {s.key: s for s in own if s.plural == "networkpolicies" and isolation.project_of(s.document) in projects}
     return [stored for stored in own if stored.key in taken]
 
 

@@ -6,7 +6,7 @@ the file usually reaches the copy first.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 from kybern.admin.compose import naming
@@ -28,14 +28,7 @@ def isolate_copy(project: Project, namespace: str, notes: Notes) -> Project:
             notes.add(name, "network_mode", Blocker(text))
         if ports := [(port.whole("target"), port.text("protocol") or "tcp") for port in fields.sections("ports")]:
             exposed = [*fields.texts("expose"), *(f"{number}/{protocol}" for number, protocol in ports)]
-            # A port that is bound to one address also turns on the NetworkPolicies that keep other tenants out. So its
-            # entry is kept, without the published port number.
-            bound = [
-                {"target": each["target"], "host_ip": each["host_ip"]}
-                for each in definition["ports"]
-                if _is_bound(each)
-            ]
-            services[name] = {**definition, "ports": bound, "expose": exposed}
+            services[name] = {**definition, "ports": [], "expose": exposed}
             notes.add(name, "ports", f"a copy publishes none; --https {name}:{ports[0][0]}=HOST gives it a host name")
     for key in (key for key in project.networks if networks.shared_label(project, key)):
         own[key] = {field: value for field, value in own[key].items() if field not in ("name", "external")}
@@ -55,7 +48,3 @@ def without_tasks_of(original: Parent, service: str, scheduled: Sequence[Task], 
             service, tasks.FIELD, DataNote(f"the task {task.name} runs in this copy, because the original lacks it")
         )
     return own
-
-
-def _is_bound(port: Mapping[str, object]) -> bool:
-    return port.get("host_ip") not in (None, "", "0.0.0.0", "::")

@@ -42,6 +42,7 @@ from kybern.admin.compose.load.project import Project, did_you_mean
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import COPY, ROLE, Document
 from kybern.admin.writers import is_stopped
+from kybern.api.records.compose import isolation
 from kybern.api.records.ingress.ingress_annotations import in_maintenance
 from kybern.claims.users import has_ended
 from kybern.errors import UserError
@@ -200,22 +201,20 @@ def keep_maintenance(converted: ConvertedProject, state: State, scope: Scope) ->
 def _refuse_cutting_off(converted: ConvertedProject, state: State, scope: Scope) -> Iterator[Note]:
     """Yield a blocking note if deploying only some services would cut running ones off from them.
 
-    A network's policy admits only pods with that network's label. So when the file adds or removes the policies, all
-    services must get or lose their labels together.
+    A network's policy admits only pods with that network's label. So when the file first separates its networks, all
+    services must get their labels together.
     """
 
     def have_labels(workloads: Iterable[Document]) -> bool:
-        labels = (key for each in workloads for key in each["spec"]["template"]["metadata"].get("labels", ()))
-        return any(key.startswith(naming.NETWORK) for key in labels)
+        return any(isolation.networks_in(isolation.pod_labels_of(each)) for each in workloads)
 
-    has_policies = any(each["kind"] == POLICY and not service_of(each) for each in converted.shared)
-    if has_policies == have_labels(state.workloads) or not any(map(scope.starts, scope.covered(converted))):
+    if have_labels(state.workloads) or not have_labels(filter(scope.starts, scope.covered(converted))):
         return
     running = (each for each in state.workloads if not is_stopped(each) and not has_ended(each))
     if names := sorted(service for each in running for service in services_of(each) & scope.untouched):
         text = (
-            f"the file changes whether other projects are kept out, which would cut {several(names)} off from the "
-            "services that you have named. Apply the whole project with `kybern compose up -d`"
+            f"the file separates its networks, which would cut {several(names)} off from the services that you have "
+            "named. Apply the whole project with `kybern compose up -d`"
         )
         yield Note("", "networks", text, Weight.BLOCKS)
 

@@ -34,6 +34,7 @@ from kybern.admin.compose.load import definitions
 from kybern.admin.compose.load.project import Project
 from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Kind, locations_of
 from kybern.admin.compose.ownership import Document
+from kybern.api.records.compose import isolation
 
 
 def stamps_of(project: Project, settings: ConvertOptions, converted: ConvertedProject) -> dict[str, Stamp]:
@@ -122,8 +123,6 @@ def _without_cut_off(found: dict[ObjectName, Document], converted: ConvertedProj
 
     A policy admits only pods with its label, so the first update of a database would otherwise shut out the old pods of
     its clients.
-
-    Legacy (0.5.0): it made no policies or labels for a copy with a port on 127.0.0.1.
     """
     asked = {name_of(each.document): each.document for each in converted.workloads}
     lacking = {name: _networks(asked[name]) - _networks(old) for name, old in found.items()}
@@ -134,7 +133,7 @@ def _without_cut_off(found: dict[ObjectName, Document], converted: ConvertedProj
 
 
 def _networks(workload: Document) -> set[str]:
-    return {key for key in workload["spec"]["template"]["metadata"].get("labels", ()) if key.startswith(naming.NETWORK)}
+    return isolation.networks_in(isolation.pod_labels_of(workload))
 
 
 def _contents(workload: Document) -> Any:

@@ -34,7 +34,7 @@ class Apply(Operation):
     force: bool = False
     # Whether its line is printed only with --verbose.
     is_detail: bool = False
-    # The restrictions and certificates that were added by hand to another Ingress, and that this new one takes over.
+    # The restrictions and certificates that were added by hand to another object, and that this new one takes over.
     protection: Protection | None = None
     # The name of its wave. New objects with the same name may be created in any order, and so concurrently.
     peers: str = ""
@@ -156,17 +156,27 @@ class DeleteNamespace(Operation):
         report(f"{format_name(self.name)} removed")
 
 
-# The field manager of restrictions that an Ingress takes over. Under the project's, the next deploy would remove them.
+@dataclass(frozen=True)
+class CopyPolicy(Operation):
+    """Creates the copy of a NetworkPolicy that was made by hand. Like its original, it is not the project's."""
+
+    document: Document
+
+    def describe(self) -> str:
+        return f"{format_name(name_of(self.document))} would be created"
+
+    async def run(self, context: Context) -> None:
+        await context.client.apply(self.document, force=False, manager=_MANAGER)
+
+
+# The field manager of restrictions that an object takes over. Under the project's, the next deploy would remove them.
 _MANAGER = "kybern-added-by-hand"
 
 
-async def _create_protected(client: ProjectClient, ingress: Document, protection: Protection) -> None:
-    """Create an Ingress together with its restrictions, so that the site is never open. Raises StatusError."""
-    metadata, tls = ingress["metadata"], {"tls": protection.tls} if protection.tls else {}
-    annotations = {**metadata["annotations"], **protection.annotations}
-    whole = {**ingress, "metadata": {**metadata, "annotations": annotations}, "spec": {**ingress["spec"], **tls}}
-    await client.apply(whole, force=False, manager=_MANAGER)
-    await client.apply(ingress, force=False)
+async def _create_protected(client: ProjectClient, manifest: Document, protection: Protection) -> None:
+    """Create an Ingress or a Service together with its restrictions, so that it is never open. Raises StatusError."""
+    await client.apply(protection.on(manifest), force=False, manager=_MANAGER)
+    await client.apply(manifest, force=False)
     # `_MANAGER` gives up the fields that come from the Compose file, or their next edit would be a conflict.
-    added = {**ingress, "metadata": {"name": metadata["name"], "annotations": protection.annotations}, "spec": tls}
-    await client.apply(added, force=False, manager=_MANAGER)
+    metadata = {"name": manifest["metadata"]["name"], "annotations": protection.annotations}
+    await client.apply({**manifest, "metadata": metadata, "spec": protection.spec}, force=False, manager=_MANAGER)

@@ -31,13 +31,20 @@ from kybern.admin.compose.draft.partial_apply import Scope
 from kybern.admin.compose.images.inspection import Inspector
 from kybern.admin.compose.mounted import COPY_PREFIX, Mounted
 from kybern.admin.compose.notes import Note, Weight
-from kybern.admin.compose.observe import claim_sources, exposure, folder_changes, leftovers, other_projects
+from kybern.admin.compose.observe import (
+    claim_sources,
+    exposure,
+    folder_changes,
+    leftovers,
+    other_projects,
+    renamed_policies,
+)
 from kybern.admin.compose.observe.claim_sources import Copy
 from kybern.admin.compose.observe.dry_runs import Step, is_part, try_out
 from kybern.admin.compose.observe.folder_changes import Update
 from kybern.admin.compose.observe.leftovers import Removals
 from kybern.admin.compose.observe.servers import Servers, read_servers
-from kybern.admin.compose.ownership import COPY, role_of
+from kybern.admin.compose.ownership import COPY, Document, role_of
 from kybern.admin.compose.releases import failed_releases
 from kybern.admin.compose.releases.state_machine import Failed
 from kybern.admin.compose.releases.versions import other_images
@@ -102,6 +109,8 @@ class Observed:
     is_data_hidden: bool = False
     updates: Sequence[Update] = ()
     networks_to_join: Sequence[str] = ()
+    # The NetworkPolicies that do for a renamed service what hand-made ones do for its old name.
+    policy_copies: Sequence[Document] = ()
     # The copies of files that no pod or workload names.
     unused_copies: Collection[ObjectName] = ()
     servers: Servers = field(default_factory=Servers)
@@ -131,16 +140,18 @@ async def observe(client: ProjectClient, goal: Goal, nodes: Sequence[Node]) -> O
     notes += await other_projects.obstacles(
         client, converted, state, copies, options.consent, with_data=options.with_data, policy=options.policy
     )
+    policy_copies, about_policies = await renamed_policies.plan(client, converted, state, goal.mounted.renamed)
     kept = {name for name, step in steps.items() if not step.changes and name[1] not in goal.scope.recreated}
     touched = [each.document for each in converted.workloads if name_of(each.document) not in kept]
     return Observed(
         steps,
         await _facts(client, goal, copies),
-        notes=[*about_copies, *notes, *about_updates],
+        notes=[*about_copies, *notes, *about_updates, *about_policies],
         copies=copies,
         is_data_hidden=any(note.weight is Weight.BLOCKS for note in about_copies),
         updates=updates,
         networks_to_join=await other_projects.networks_to_join(client, converted),
+        policy_copies=policy_copies,
         unused_copies=await _unused_copies(client, goal),
         servers=await read_servers(client, nodes, state, touched),
     )

@@ -133,7 +133,7 @@ def plan_deletion(
     if folders:
         remarks.append(f"The next apply uses {', '.join(folders)} again. {option} forgets that, and leaves the files.")
     remarks += _on_each_node(mounted, mounted.services) if volumes else ()
-    protected, about_routes = _protected_ingresses(name, owned, option, removes=everything)
+    protected, about_routes = _protected(name, owned, option, removes=everything)
     kept += protected
     remarks += about_routes
     keeps_data = keeps_data or bool(protected)
@@ -151,10 +151,10 @@ def plan_deletion(
     return Deletion(doomed, record if is_stored else None, warnings, remarks, keeps_data, spared)
 
 
-def _protected_ingresses(
+def _protected(
     project: str, owned: Mapping[ObjectName, Document], option: str, *, removes: bool
 ) -> tuple[list[ObjectName], list[str]]:
-    """Return the Ingresses to keep because protections were added to them by hand, and the lines to print.
+    """Return the Ingresses and Services that stay for the protections added to them by hand, and lines to print.
 
     The next `up` would create them without those protections. With `removes`, none is kept, and the lines warn of that.
     """
@@ -310,15 +310,15 @@ def plan_service_deletion(
             deleted.append(found.name)
             warnings.append(_announce(found.claim, facts))
     removed_services = {*services, *map(naming.label, named)}
-    doomed += [
-        name for name, each in state.owned.items() if name[0] == "Service" and service_of(each) in removed_services
-    ]
+    ports = {n: each for n, each in state.owned.items() if n[0] == "Service" and service_of(each) in removed_services}
+    protected, remarks = _protected(state.project, ports, _ALL_DATA, removes=volumes and all_data)
+    doomed += [name for name in ports if name not in protected]
     for claim in deleted:
         doomed += [
             name for name in ((CLAIM, claim), folder_changes.record_name(state.project, claim)) if name in state.owned
         ]
     staying = [(CLAIM, claim) for claim in claims if claim not in chosen]
-    remarks = [_as_in_docker(staying)] if staying else []
+    remarks += [_as_in_docker(staying)] if staying else []
     remarks += _on_each_node(mounted, services) if volumes else ()
     remarks += _warn_of_absent_services(state, removed_services - services, deleted) if volumes else ()
     record = _after_down(state, workloads, deleted)

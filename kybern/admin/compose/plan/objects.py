@@ -26,7 +26,7 @@ from kybern.admin.compose.cluster.rollout import pending
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import COMPLETED, HEALTHY
 from kybern.admin.compose.execute.base import Operation, Tell
-from kybern.admin.compose.execute.objects import Apply, AwaitGone, Delete, Mark
+from kybern.admin.compose.execute.objects import Apply, AwaitGone, CopyPolicy, Delete, Mark
 from kybern.admin.compose.execute.pods import AwaitHealthy, ReleaseStuckPods, Start
 from kybern.admin.compose.execute.ports import AwaitProxies
 from kybern.admin.compose.images import cluster_images
@@ -80,6 +80,7 @@ def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry
     yield from lifecycle.forget_move_out(demands.stale_claims)
     for name in removals.unlabelled:
         yield Mark("old pods may still need it", name, "labels", {ROLE: COPY})
+    yield from (CopyPolicy("a service has a new name", policy) for policy in seen.policy_copies)
     yield from _remove(dict.fromkeys(first, _OUTDATED) | dict.fromkeys(demands.stop_first, "it releases a volume"))
     for pod in demands.awaited:
         yield AwaitGone("it still writes to a volume", pod)
@@ -95,7 +96,9 @@ def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry
         if name not in filled and name not in switch.deferred:
             yield from _apply(document, goal, demands, "supporting" if name[0] in _SUPPORTING else "")
     # Delete old NetworkPolicies only after the new ones exist, because a pod that no policy selects is open to all.
-    yield from _remove({name: _OUTDATED for name in removals.outdated if name[0] == POLICY})
+    # Likewise, a Service with protections stays until its successor has them, or a kill in between would lose them.
+    succeeded = [name for name in removals.outdated if name[0] == POLICY or _is_protected_port(name, goal.state)]
+    yield from _remove(dict.fromkeys(succeeded, _OUTDATED))
     if switch.changes_at_once:
         yield AwaitProxies("a site changes before its pods")
     of_workloads = list(_workloads(goal, demands, previous))
@@ -104,7 +107,7 @@ def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry
     yield from _pass_hosts_on(switch, deferred, goal, demands)
     # Wide Ingresses are deleted before narrow ones, so that an open route never gets a restricted route's requests.
     last = sorted(removals.outdated, key=lambda name: width(goal.state.owned[name]), reverse=True)
-    yield from _remove({name: _OUTDATED for name in last if name[0] != POLICY and name not in first})
+    yield from _remove({name: _OUTDATED for name in last if name not in (*first, *succeeded)})
     if removals.orphans:
         names = ", ".join(map(format_name, removals.orphans))
         yield Tell("", f"No longer in the file, and still there: {names}. --remove-orphans removes them.")
@@ -147,7 +150,11 @@ def _is_deleted_first(name: ObjectName, state: State) -> bool:
         # A restricted Ingress is deleted last. Otherwise an open one with a shorter path would get its requests
         # meanwhile.
         return not is_guarded(state.owned[name]) and not added_by_hand.added_to(state.owned[name], state.project)
-    return name[0] in (CRON_JOB, *WORKLOADS, "Service")
+    return name[0] in (CRON_JOB, *WORKLOADS, "Service") and not _is_protected_port(name, state)
+
+
+def _is_protected_port(name: ObjectName, state: State) -> bool:
+    return name[0] == "Service" and bool(added_by_hand.added_to(state.owned[name], state.project))
 
 
 def _remove(causes: Mapping[ObjectName, str]) -> Iterator[Operation]:

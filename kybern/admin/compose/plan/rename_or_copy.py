@@ -26,6 +26,7 @@ from kybern.admin.compose.execute.pods import EndOneOffs
 from kybern.admin.compose.execute.records import StoreRecord
 from kybern.admin.compose.mounted import Parent, Record
 from kybern.admin.compose.observe import folder_changes
+from kybern.admin.compose.observe.added_by_hand import added_to
 from kybern.admin.compose.observe.observation import Goal
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.plan.guards.demands import Demands
@@ -62,9 +63,9 @@ def take_data(operations: Operations, goal: Goal, demands: Demands, record: Reco
 
 
 def finish(operations: Operations, goal: Goal, record: Record) -> Record:
-    """Add the deletion of a renamed project's old Ingresses, and return the final record.
+    """Add the deletion of a renamed project's old Ingresses and protected Services, and return the final record.
 
-    They are deleted last, because the new Ingresses take over their protections.
+    They are deleted last, because the new ones take over their protections.
     """
     if (taken := goal.inheritance) is None or not (parent := taken.parent).phase:
         return record
@@ -116,7 +117,9 @@ def _stop(state: State) -> Iterator[Operation]:
 
 
 def _remove(state: State, *kinds: str) -> Iterator[Operation]:
-    return (Delete(_RENAMED, name, is_silent=True) for name in state.owned if name[0] in kinds)
+    """Return the deletions of the objects of these kinds. A Service with protections goes with the Ingresses."""
+    kind_of = {name: "Ingress" if added_to(each, state.project) else name[0] for name, each in state.owned.items()}
+    return (Delete(_RENAMED, name, is_silent=True) for name, kind in kind_of.items() if kind in kinds)
 
 
 def _in(parent: Parent, operations: Iterable[Operation]) -> Iterator[Operation]:

@@ -138,8 +138,10 @@ def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp])
     changed -= {name_of(each) for each in goal.converted.shared if _only_switches_maintenance(each, goal.state)}
     current = goal.state.history.current
     is_edited = any(name not in stamps or stamps[name].source != old.source for name, old in current.stamps.items())
-    # Legacy (0.4.0): later versions generate other Services and policies from the same file. That must not count as a
-    # deploy, which would overwrite `previous`.
+    # Legacy (0.6.0): later versions generate other policies from the same file, and other Services than 0.4.0. That
+    # must not count as a deploy, which would overwrite `previous`.
+    if not is_edited:
+        changed = {name for name in changed if name[0] != POLICY}
     if not current.number and not is_edited:
         changed -= {name_of(each) for each in goal.converted.shared if _only_connects(each)}
     return bool(goal.removals.outdated or changed)
@@ -156,10 +158,8 @@ def _only_switches_maintenance(document: Document, state: State) -> bool:
 
 
 def _only_connects(document: Document) -> bool:
-    """Return whether an object is a ClusterIP Service or a NetworkPolicy, neither of which publishes anything."""
-    if document["kind"] == "Service":
-        return bool(document["spec"].get("type", "ClusterIP") == "ClusterIP")
-    return bool(document["kind"] == POLICY)
+    """Return whether an object is a ClusterIP Service, which publishes nothing."""
+    return bool(document["kind"] == "Service" and document["spec"].get("type", "ClusterIP") == "ClusterIP")
 
 
 def record_of(goal: Goal, applied: ConvertedProject, pins: dict[str, str]) -> Record:

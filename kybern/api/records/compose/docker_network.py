@@ -45,11 +45,20 @@ REPLACING_SINCE: Final = "kybern.io/replacing-since"
 # The prefix of a label whose rest names a network that several namespaces share. On a Pod or a Service the label counts
 # only if the Namespace has it too, because tenants cannot label a Namespace.
 SHARED_NETWORK: Final = "shared-network.kybern.io/"
+# A pod's label with its Compose service, and the prefix of one for each of its networks. Only a project that separates
+# its services has the latter.
+SERVICE: Final = "compose.kybern.io/service"
+NETWORK: Final = "network.compose.kybern.io/"
 
 RESOLVER_ADDRESS: Final = "127.0.0.11"
 MAX_NAMES: Final = 32
 MAX_DNS_SERVERS: Final = 3
 _MAX_NAME_LENGTH = 254
+
+
+def field_manager(project: str) -> str:
+    """Return a project's field manager. Each has its own, so that it cannot take another's objects by accident."""
+    return f"kybern-compose-{project}"
 
 
 def asks_for(source: Object, annotation: str) -> bool:

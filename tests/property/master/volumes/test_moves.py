@@ -410,18 +410,30 @@ def test_a_claim_without_a_schedule_comes_along_at_the_same_moment(tmp_path, opt
     play(script)
 
 
-@pytest.mark.parametrize("kind", ["NetworkPolicy", "Ingress", "Service"])
+@pytest.mark.parametrize("kind", ["NetworkPolicy", "Ingress"])
 def test_a_rename_drops_no_restriction_or_route_that_was_made_by_hand(tmp_path, kind):
     async def script(rig):
-        shop, store = await running_shop(rig, tmp_path), Owner(rig, tmp_path, "store")
+        await running_shop(rig, tmp_path)
+        store = Owner(rig, tmp_path, "store")
         document = {"metadata": {"name": "own", "namespace": "shop"}, "spec": {}}
-        if kind == "Service":
-            (document,) = (each for each in await shop.client.all(kind) if each["spec"].get("type") == "LoadBalancer")
-            document["spec"]["loadBalancerSourceRanges"] = ["192.0.2.0/24"]
         rig.client.put(RESOURCES[kind], document)
         consent = f"--leave-behind {kind.lower()}/{document['metadata']['name']}"
         assert consent in await refusal(store, "up -d --rename-from shop")
         await finish(store, f"up -d --rename-from shop {consent}")
+
+    play(script)
+
+
+def test_a_renamed_project_keeps_the_source_ranges_of_its_port(tmp_path):
+    async def script(rig):
+        shop, store = await running_shop(rig, tmp_path), Owner(rig, tmp_path, "store")
+        (document,) = (each for each in await shop.client.all("Service") if each["spec"].get("type") == "LoadBalancer")
+        document["spec"]["loadBalancerSourceRanges"] = ["192.0.2.0/24"]
+        rig.client.put(RESOURCES["Service"], document)
+        await finish(store, "up -d --rename-from shop")
+        renamed = await store.client.find(("Service", document["metadata"]["name"])) or {}
+        assert renamed["spec"]["loadBalancerSourceRanges"] == ["192.0.2.0/24"]
+        assert not await shop.client.all("Service")
 
     play(script)
 

@@ -26,7 +26,7 @@ from kybern.admin.compose.load.project import Project
 from kybern.admin.compose.load.short_syntax import PORT_CHOICE
 from kybern.admin.compose.notes import Remark
 from kybern.api import wellknown
-from kybern.api.records.compose import docker_network
+from kybern.api.records.compose import docker_network, isolation
 from kybern.api.syntax import names
 from kybern.document import Document
 
@@ -37,9 +37,6 @@ _STABLE_SUFFIX = "stable-ip"
 _PLACEHOLDER_PORT = {"name": "all", "port": 9, "protocol": "UDP"}
 _DEFAULT = "default"
 _OFF = ("false", "0")
-# A Service may have at most this many node ports. With more published ports it gets none, which works because the load
-# balancers on nodes do not need them.
-_MANY_PORTS = 120
 _DNS_NAME = re.compile(r"[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
 _ONE_NETWORK = Remark("pods have one interface, on the cluster's network")
 _NO_ADDRESSES = Remark("containers have addresses of the cluster's network")
@@ -81,10 +78,8 @@ class Network:
     links: dict[str, str] = field(default_factory=dict)
     # The container ports that are published with `mode: host`, only on the pod's own node.
     on_host: list[tuple[int, str]] = field(default_factory=list)
-    # `internal` means that all of its networks are internal, so that it has no other way in or out. `bound` means that
-    # a port is bound to one address, such as 127.0.0.1.
+    # Whether all of its networks are internal, so that it has no other way in or out.
     internal: bool = False
-    bound: bool = False
     # Whether its name resolves to a stable cluster IP (`endpoint_mode: vip`), rather than to its pods' addresses.
     stable: bool = False
 
@@ -217,10 +212,6 @@ def _port(pod: PodBuilder, port: Fields, network: Network, *, host_network: bool
         pod.note("ports", f"{unpublished}: the service has no network that leads outside")
         return
     bound = address not in ("", "0.0.0.0", "::")
-    network.bound |= bound
-    # A copy of a project publishes no ports, and `staging.py` has added the note about that.
-    if bound and pod.building.settings.mounted.record.original:
-        return
     if bound and not (address in _LOCALHOST and published and protocol != "SCTP"):
         advice = f"bind it to 127.0.0.1 or to no address, as in 127.0.0.1:{published or target}:{target}"
         pod.note("ports", f"{target} is bound to {address}, so it is not published; {advice}")
@@ -357,8 +348,6 @@ def _addresses(label: str, network: Network, taken: Collection[str]) -> Iterable
                 {**service_port(port.outer or port.target, port.protocol), "targetPort": port.target} for port in ports
             ]
             spec = {"type": kind, "ports": entries}
-            if kind == "LoadBalancer" and len(entries) > _MANY_PORTS:
-                spec["allocateLoadBalancerNodePorts"] = False
             annotations = {} if kind == "NodePort" else {docker_network.LOCALHOST: "true"}
             yield _service(_free_name(f"{label}-{suffix}", taken), selector, spec, annotations)
 
@@ -379,40 +368,56 @@ def _service(name: str, selector: Mapping[str, str], spec: Document, annotations
 
 
 def policies(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) -> Iterable[Document]:
-    """Yield the NetworkPolicies that isolate the project's networks, and add their labels to the pods.
-
-    There are none if all services are on the same networks, and no network or port is restricted.
-    """
-    names = sorted({name for network in networks.values() for name in network.networks})
-    silent = {n for n in names for pod in pods.values() if _bridge_option(pod.building, n, "enable_icc") in _OFF}
-    separated = len({frozenset(n.networks) for n in networks.values()}) > 1
-    if not (separated or silent or any(n.internal or n.bound for n in networks.values())):
+    """Yield the NetworkPolicies that keep other projects out and the networks apart, and add their labels to pods."""
+    if not pods:
         return
     building = next(iter(pods.values())).building
-    project, own = building.project, _own_names(building, names)
+    labels = [key for pod in pods.values() for key in pod.labels]
+    yield isolation.project_policy(building.project.name, building.namespace, labels)
+    yield from _network_policies(building, networks, pods)
+    for service, network in networks.items():
+        if ports := [*((port.target, port.protocol) for port in network.published), *network.on_host]:
+            yield isolation.published_policy(pods[service].label, pods[service].labels, ports)
+
+
+def _network_policies(
+    building: ProjectBuilder, networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]
+) -> Iterable[Document]:
+    """Yield a policy for each network and internal service, or none if the project's default policy is enough."""
+    names = sorted({name for network in networks.values() for name in network.networks})
+    silent = {name for name in names if _bridge_option(building, name, "enable_icc") in _OFF}
+    separated = len({frozenset(n.networks) for n in networks.values()}) > 1
+    if not (separated or silent or any(n.internal for n in networks.values()) or _has_network_labels(building)):
+        return
+    own = _own_names(building, names)
     labels = {name: {f"{naming.NETWORK}{own[name]}": "true"} for name in names}
-    peers = {name: _peers(labels[name], shared_label(project, name)) for name in names if name not in silent}
+    shared = {name: filter(None, [shared_label(building.project, name)]) for name in names}
+    peers = {name: isolation.peers(labels[name], shared[name]) for name in names if name not in silent}
     for name in names:
-        policy = _policy(f"network-{own[name]}", labels[name], [{"from": peers[name]}] if name in peers else [])
+        admitted = [*peers.get(name, ()), isolation.guests(building.namespace)]
+        policy = isolation.policy(f"network-{own[name]}", labels[name], [{"from": admitted}])
         # Docker's host reaches every container. The Ingress proxy and ports on localhost connect from any node.
         policy["metadata"]["annotations"] = {docker_network.ADMIT_NODES: "true"}
         yield policy
     for service, network in networks.items():
-        label = {naming.SERVICE: pods[service].label}
+        label = pods[service].label
         for name in network.networks:
             pods[service].labels |= labels[name]
-        if ports := [*((port.target, port.protocol) for port in network.published), *network.on_host]:
-            yield published_policy(pods[service].label, ports)
         if network.internal:
             egress = [{"to": peers[name]} for name in network.networks if name in peers]
-            yield _policy(f"internal-{pods[service].label}", label, [], egress)
-            yield _policy(f"one-off-{pods[service].label}", {naming.ONE_OFF: pods[service].label}, [], egress)
+            yield isolation.policy(f"internal-{label}", {naming.SERVICE: label}, [], egress)
+            yield isolation.policy(f"one-off-{label}", {naming.ONE_OFF: label}, [], egress)
 
 
-def published_policy(label: str, ports: Iterable[tuple[int, str]]) -> Document:
-    """Return the NetworkPolicy that admits any client to these ports of a service, given as number and protocol."""
-    published: list[Document] = [{"port": target, "protocol": protocol} for target, protocol in ports]
-    return _policy(f"published-{label}", {naming.SERVICE: label}, [{"ports": published}])
+def _has_network_labels(building: ProjectBuilder) -> bool:
+    """Return whether the project's pods have labels for their networks, or had them before `down`.
+
+    They keep those. Without them, each pod would be replaced, and a policy that a user has added to the networks'
+    policies would take the place of the default policy.
+    """
+    documents = (*building.settings.applied.values(), *building.settings.mounted.last_workloads)
+    workloads = (each for each in documents if each.get("kind") in isolation.WORKLOADS)
+    return any(isolation.networks_in(isolation.pod_labels_of(each)) for each in workloads)
 
 
 def _own_names(building: ProjectBuilder, keys: Collection[str]) -> dict[str, str]:
@@ -425,22 +430,3 @@ def _own_names(building: ProjectBuilder, keys: Collection[str]) -> dict[str, str
     is_legacy = any(("NetworkPolicy", f"network-{naming.label(key)}") in building.settings.applied for key in keys)
     prefix = "" if building.namespace == project or is_legacy else f"{project}-"
     return {key: naming.label(prefix + key) for key in keys}
-
-
-def _peers(own: Mapping[str, str], shared: str) -> list[Document]:
-    """Return the policy peers for a network: the project's pods, and for a shared one those of admitted namespaces."""
-    peers: list[Document] = [{"podSelector": {"matchLabels": dict(own)}}]
-    if shared:
-        selector = {"matchLabels": {shared: "true"}}
-        peers += [{"podSelector": selector}, {"namespaceSelector": selector, "podSelector": selector}]
-    return peers
-
-
-def _policy(
-    name: str, selector: Mapping[str, str], ingress: list[Document], egress: list[Document] | None = None
-) -> Document:
-    # Leave out empty lists. The API does not store them, so each `up` would see a difference.
-    rules = {key: value for key, value in (("ingress", ingress), ("egress", egress)) if value}
-    types = ["Ingress"] if egress is None else ["Ingress", "Egress"]
-    spec = {"podSelector": {"matchLabels": dict(selector)}, "policyTypes": types, **rules}
-    return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec}

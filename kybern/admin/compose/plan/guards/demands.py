@@ -25,6 +25,7 @@ from kybern.admin.compose.plan.guards import (
     openings,
     parent_conflicts,
     placement,
+    port_protections,
     protections,
     renewal,
     restrictions,
@@ -48,7 +49,7 @@ class Demands:
     renewed: Sequence[ObjectName] = ()
     # Claims that `move-out` or a rename has marked as out of date, and that the services use anyway.
     stale_claims: Sequence[str] = ()
-    # By new Ingress, the hand-added protections that it takes over from an existing one.
+    # By new Ingress or Service, the hand-added protections that it takes over from an existing one.
     inherited: Mapping[ObjectName, Protection] = field(default_factory=dict)
     # The workloads and tasks that earlier operations of the plan stop.
     stopped: Collection[ObjectName] = ()
@@ -90,6 +91,13 @@ def check_goal(goal: Goal, seen: Observed) -> Demands:
     if goal.inheritance is not None and options.parent is None:
         demands.notes += parent_conflicts.refuse_lacking_secrets(goal.inheritance, demands.inherited.values())
     states = [goal.state, *([goal.inheritance.state] if goal.inheritance is not None else [])]
+    # A copy publishes no ports, and so takes over no protections of them.
+    is_rename = goal.inheritance is not None and not goal.inheritance.parent.is_copy
+    of_ports, about_ports = port_protections.plan(
+        converted, states if is_rename else states[:1], removed, goal.mounted.renamed
+    )
+    demands.inherited = {**demands.inherited, **of_ports}
+    demands.notes += about_ports
     demands.notes += restrictions.note_left_by_hand(converted, goal.state)
     if removed or any(step.changes for step in demands.steps.values()):
         demands.gains, refusals = openings.judge_apply(goal, states, demands.inherited)

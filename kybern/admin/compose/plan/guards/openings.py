@@ -13,32 +13,32 @@ manifests, called its *revision*, through `keep_closed`. A *way* is one path by 
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from msgspec import structs
 
-from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import POLICY, WORKLOADS, ObjectName, containers_of, name_of, service_of
 from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.https.ingresses import backend_of, place_of, secrets_of, with_maintenance_of
-from kybern.admin.compose.convert.service import networks
 from kybern.admin.compose.draft import kept_workloads
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.observe.added_by_hand import Protection, added_to
 from kybern.admin.compose.observe.observation import Goal
 from kybern.admin.compose.ownership import Document
-from kybern.admin.compose.plan.guards import lacked_secrets, restrictions
+from kybern.admin.compose.plan.guards import lacked_secrets, port_protections, restrictions
 from kybern.admin.compose.releases.versions import other_images
 from kybern.admin.reachability.gains import Comparison, find_gains, first_ways
 from kybern.admin.reachability.guards import Guard
-from kybern.admin.reachability.ways import Door, Namespace, address_of
-from kybern.api.records.compose.docker_network import LOCALHOST
+from kybern.admin.reachability.ways import Door, address_of
+from kybern.api.records.compose import isolation
+from kybern.api.records.compose.docker_network import LOCALHOST, is_default_policy
+from kybern.api.records.compose.isolation import PUBLISHED
 from kybern.api.records.ingress.ingress_annotations import in_maintenance
 
-_FIELDS = {Door.SITE: "https", Door.PORT: "ports", Door.PODS: "networks"}
+_FIELDS = {Door.SITE: "https", Door.PORT: "ports"}
 
 
 def judge_apply(
@@ -55,10 +55,7 @@ def judge_apply(
     for document in (each for each in converted.manifests() if name_of(each) not in spared):
         stored = state.owned.get(name := name_of(document))
         by_hand = added_to(stored, state.project) if stored is not None else inherited.get(name, Protection())
-        annotations = {**document["metadata"].get("annotations", {}), **by_hand.annotations}
-        after[name] = {**document, "metadata": {**document["metadata"], "annotations": annotations}}
-        if stored is not None and (ranges := stored.get("spec", {}).get("loadBalancerSourceRanges")):
-            after[name] = {**after[name], "spec": {**document["spec"], "loadBalancerSourceRanges": ranges}}
+        after[name] = by_hand.on(document)
     own, of_parent = _present(state), _present(states[-1])
     # Compare with the parent's objects as long as the project has no workloads. The NetworkPolicy for a published port
     # is dropped from the gains below, because it opens nothing by itself.
@@ -80,15 +77,12 @@ def _ways_into_absent(
     """Return every way into the services that the deploy adds to the project, or brings back after `down`.
 
     All of them are reported, because nothing says reliably how such a service was reachable when it last ran.
-    Meanwhile, a `run` may have removed the project's NetworkPolicies, or a rollback its site's password, without
-    opening anything at the time.
+    Meanwhile, a rollback may have removed its site's password, without opening anything at the time.
     """
     running = {renamed.get(name, name) for _, name in map(name_of, state.workloads)}
     if all(name in running for kind, name in after if kind in WORKLOADS):
         return []
-    revisions = (entry.revision for entry in state.history.all_entries)
-    was_isolated = any(each["kind"] == POLICY for revision in revisions if revision for each in revision.shared)
-    return [each for each in first_ways(after.values(), was_isolated=was_isolated) if each.way.workload not in running]
+    return [each for each in first_ways(after.values()) if each.way.workload not in running]
 
 
 def _routes_in(objects: Mapping[ObjectName, Document]) -> dict[ObjectName, Document]:
@@ -129,10 +123,13 @@ def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]
     revision, closed = _keep_maintenance(revision, routes)
     revision, with_secrets = lacked_secrets.add_to(revision, present)
     notes += (*closed, *with_secrets)
-    gains = _gains_of(revision, present)
-    if isolated := [gain for gain in gains if gain.way.door is Door.PODS and not gain.way.target]:
+    revision = structs.replace(revision, shared=[*revision.shared, *isolation.lacking(_objects(revision))])
+    gains = find_gains(present.values(), [port_protections.as_protected(each, state) for each in _objects(revision)])
+    if keeps_networks := _separates(present.values()) and not _separates(revision.shared):
         revision = _keep_networks(revision, state, present)
-        notes += map(_note_closed, isolated)
+        notes.append(
+            Note("", "networks", "they stay as they are, because the earlier apply kept none apart", Weight.DATA)
+        )
     for gain in gains:
         adds_port = gain.way.door is Door.PORT and not gain.widened
         adds_route = gain.way.door is Door.SITE and gain.is_first
@@ -148,7 +145,7 @@ def keep_closed(revision: Revision, state: State) -> tuple[Revision, list[Note]]
         elif adds_port or adds_route:
             revision = _keep_localhost(_close(revision, gain), gain.way.workload, state, present)
             notes.append(_note_closed(gain))
-    revision = _admit_published_ports(revision) if gains else revision
+    revision = _admit_published_ports(revision) if gains or keeps_networks else revision
     # Check the restrictions again: requests for a closed route now match a shorter path, which may be unrestricted.
     revision, further = restrictions.keep_restrictions(revision, state, binding)
     return revision, list(dict.fromkeys((*notes, *further)))
@@ -213,8 +210,13 @@ def _keep_localhost(revision: Revision, service: str, state: State, present: Map
     return structs.replace(revision, shared=list(shared.values()))
 
 
-def _gains_of(revision: Revision, present: Mapping[ObjectName, Document]) -> list[Comparison]:
-    return find_gains(present.values(), [*revision.shared, *revision.documents])
+def _objects(revision: Revision) -> list[Document]:
+    return [*revision.shared, *revision.documents]
+
+
+def _separates(objects: Iterable[Document]) -> bool:
+    """Return whether a project's objects have policies for networks, beside the default ones."""
+    return any(not is_default_policy(each["spec"]["podSelector"]) for each in objects if each["kind"] == POLICY)
 
 
 def _note_closed(gain: Comparison) -> Note:
@@ -256,8 +258,7 @@ def _keep_networks(revision: Revision, state: State, present: Mapping[ObjectName
     """Return the revision with the present NetworkPolicies, and with the pod labels that those select."""
 
     def network_labels(workload: Document) -> dict[str, str]:
-        labels = workload["spec"]["template"]["metadata"]["labels"]
-        return {key: value for key, value in labels.items() if key.startswith(naming.NETWORK)}
+        return dict.fromkeys(sorted(isolation.networks_in(isolation.pod_labels_of(workload))), "true")
 
     by_service = {
         name: network_labels(each) for (_, name), each in present.items() if "template" in each.get("spec", ())
@@ -280,20 +281,9 @@ def _keep_networks(revision: Revision, state: State, present: Mapping[ObjectName
 
 
 def _admit_published_ports(revision: Revision) -> Revision:
-    """Return the revision with NetworkPolicies that admit exactly its published ports, if it isolates its pods."""
-    isolating = next((each for each in revision.shared if each["kind"] == POLICY and not service_of(each)), None)
-    if isolating is None:
-        return revision
-    shared = {name_of(each): each for each in revision.shared}
-    for service, ways in Namespace([*revision.shared, *revision.documents]).ways_in(()).items():
-        targets = dict.fromkeys(way.target.partition("/")[::2] for way in ways if way.door is Door.PORT and way.target)
-        policy = networks.published_policy(service, [(int(number), protocol) for number, protocol in targets])
-        if targets:
-            metadata = {key: value for key, value in isolating["metadata"].items() if key in ("labels", "namespace")}
-            shared[name_of(policy)] = {**policy, "metadata": metadata | policy["metadata"]}
-        else:
-            shared.pop(name_of(policy), None)
-    return structs.replace(revision, shared=list(shared.values()))
+    """Return the revision with NetworkPolicies that admit exactly its published ports."""
+    others = [each for each in revision.shared if each["kind"] != POLICY or not name_of(each)[1].startswith(PUBLISHED)]
+    return structs.replace(revision, shared=[*others, *isolation.published_policies(_objects(revision))])
 
 
 def _close(revision: Revision, gain: Comparison) -> Revision:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Collection, Iterable, Iterator
 
-from kybern.admin.compose.cluster.objects import POLICY, format_name, name_of
+from kybern.admin.compose.cluster.objects import POLICY, format_name
 from kybern.admin.compose.cluster.parents import Inheritance
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
@@ -21,7 +21,6 @@ from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.observe.added_by_hand import Protection
 from kybern.admin.compose.ownership import Document
-from kybern.api.types.network import SOURCE_RANGES
 from kybern.backups.restore.per_node_volumes import FOLDER
 from kybern.claims.folders import folders_in
 from kybern.claims.users import users_in
@@ -74,14 +73,6 @@ def _made_by_hand(converted: ConvertedProject, taken: Inheritance) -> Iterator[t
     for name in taken.rules:
         if name[0] == POLICY or not taken.parent.is_copy:
             yield format_name(name), f"it was made by hand. Create one of that name in {converted.namespace} first"
-    for new in converted.shared:
-        if _limits_clients(taken.state.owned.get(name_of(new), {})) and not _limits_clients(new):
-            yield format_name(name_of(new)), "its source ranges were added by hand. The new one would be open to all"
-
-
-def _limits_clients(service: Document) -> bool:
-    annotation = service.get("metadata", {}).get("annotations", {}).get(SOURCE_RANGES)
-    return bool(annotation or service.get("spec", {}).get("loadBalancerSourceRanges"))
 
 
 def _places(workloads: Iterable[Document]) -> Iterator[tuple[str, str]]:

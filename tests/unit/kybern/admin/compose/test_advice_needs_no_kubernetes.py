@@ -10,6 +10,8 @@ _ABOUT_KUBERNETES = {
     "observe/dry_runs.py": "an administrator's storage class",
     "observe/exposure.py": "hosts that an administrator reserves, or that another tenant has",
     "observe/other_projects.py": "networks that an administrator shares",
+    "observe/renamed_policies.py": "a NetworkPolicy that was made by hand",
+    "plan/guards/port_protections.py": "a Service with additions by hand",
     "plan/deletions.py": "a volume that no apply has created",
     "plan/guards/moved_out.py": "some volumes of a project, while others have not moved out",
     "plan/guards/protections.py": "an Ingress with additions by hand",

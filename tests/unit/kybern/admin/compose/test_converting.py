@@ -215,10 +215,3 @@ def test_invalid_compose_files_are_refused(tmp_path: Path, content: bytes, messa
     with pytest.raises(ComposeError) as raised:
         load(LoadOptions([file]))
     assert message in str(raised.value)
-
-
-def test_a_long_port_range_takes_no_node_ports(tmp_path: Path) -> None:
-    result = converted(tmp_path, "services: {pbx: {image: pbx, ports: ['10000-10200:10000-10200/udp']}}")
-    (spec,) = (manifest["spec"] for manifest in result.manifests() if manifest["metadata"]["name"] == "pbx-published")
-    assert len(spec["ports"]) == 201
-    assert spec["allocateLoadBalancerNodePorts"] is False

@@ -55,7 +55,7 @@ def test_internal_network_and_network_mode_none_have_no_way_out(tmp_path: Path) 
     """
     project = converted(tmp_path, text)
     policies = specs(project, "NetworkPolicy")
-    assert policies["internal-db"]["egress"] == [{"to": policies["network-back"]["ingress"][0]["from"]}]
+    assert policies["internal-db"]["egress"] == [{"to": policies["network-back"]["ingress"][0]["from"][:-1]}]
     assert policies["internal-offline"].keys() == {"podSelector", "policyTypes"}
     assert policies["internal-offline"]["policyTypes"] == ["Ingress", "Egress"]
     assert policies["published-web"]["ingress"] == [{"ports": [{"port": 80, "protocol": "TCP"}]}]
@@ -77,7 +77,7 @@ def test_port_bound_to_one_address_is_not_opened_to_others(tmp_path: Path, port:
     project = converted(tmp_path, f"services: {{db: {{image: a, ports: ['{port}']}}}}\n{networks}")
     assert {spec.get("type", "ClusterIP") for spec in specs(project, "Service").values()} == {"ClusterIP"}
     assert ("db-localhost" in specs(project, "Service")) == ("127.0.0.1" in port + options)
-    assert list(specs(project, "NetworkPolicy")) == ["network-default"]
+    assert list(specs(project, "NetworkPolicy")) == ["project-shop"]
 
 
 def test_a_config_without_a_file_has_composes_default_mode(tmp_path: Path) -> None:

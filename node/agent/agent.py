@@ -138,7 +138,7 @@ class Agent:
         self._disk_problem, self._disk_full = "", False
         sources = ApiSources(client)
         confined = Confinement(client, clock).applies
-        self._hooks = NetworkProber(runtime, confined)
+        self._hooks = NetworkProber(runtime, confined, sources)
         # This node's pods; the network follows them as well.
         self.pods = NodePods(client, config.name)
         has_logs = not isinstance(config.runtime, FakeRuntime)

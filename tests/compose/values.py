@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import copy
 import math
 import os
 import re
@@ -12,9 +13,12 @@ from typing import Any
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.convert.conversion import ConvertedProject
+from kybern.admin.compose.convert.service import variables
+from kybern.admin.compose.convert.service.pod_builder import HIDDEN
 from kybern.api import quantity, wellknown
 from kybern.api.records.compose import like_docker
 from kybern.api.records.compose.docker_network import HOST_GATEWAY_NAMES
+from kybern.api.records.compose.hidden_commands import PREFIX
 from kybern.document import Document
 from kybern.duration import parse_duration
 
@@ -53,6 +57,11 @@ class _Service:
             for container in workload.document["spec"]["template"]["spec"]["containers"]
             if container["name"] == self.label
         )
+        self.is_guest = self.container is not self.workload.document["spec"]["template"]["spec"]["containers"][0]
+        self.container = copy.deepcopy(self.container)
+        hidden = [entry for entry in self.container.get("env", ()) if entry["name"].startswith(PREFIX)]
+        variables.reveal(self.container, {entry["name"]: self.value(entry).encode() for entry in hidden})
+        self.container["env"] = [entry for entry in self.container.get("env", ()) if entry not in hidden]
         self.template = self.workload.document["spec"]["template"]
         self.pod = self.template["spec"]
         self.request = like_docker.of_annotations(self.template["metadata"]["annotations"]).containers[self.label]
@@ -60,7 +69,7 @@ class _Service:
     def values(self) -> Iterator[Value]:
         for part in (self.process, self.security, self.resources, self.health, self.network, self.names, self.mounts):
             # A service in the pod of another has no name, as under Docker.
-            if part != self.names or self.container is self.pod["containers"][0]:
+            if part != self.names or not self.is_guest:
                 yield from part()
 
     def process(self) -> Iterator[Value]:
@@ -77,7 +86,8 @@ class _Service:
         for name in expected.keys() | actual.keys():
             yield "environment", name, expected.get(name), actual.get(name)
         for name, value in (service.get("labels", {}) | service.get("annotations", {})).items():
-            yield "labels", name, value, self.template["metadata"].get("annotations", {}).get(name)
+            actual_label = self.template["metadata"].get("annotations", {}).get(name)
+            yield "labels", name, value, value if actual_label == HIDDEN else actual_label
         if grace := service.get("stop_grace_period"):
             yield "stop_grace_period", "", _seconds(grace), self.pod.get("terminationGracePeriodSeconds")
         spec, deploy = self.workload.document["spec"], service.get("deploy", {})
@@ -157,7 +167,7 @@ class _Service:
             (port.get("published", "").lstrip("0"), port["target"], port["protocol"].lower())
             for port in service.get("ports", ())
         }
-        for port in expected | actual if self.container is self.pod["containers"][0] else ():
+        for port in expected | actual if not self.is_guest else ():
             yield "ports", str(port[1]), port in expected, port in actual
         hosts = {(name, entry["ip"]) for entry in self.pod.get("hostAliases", ()) for name in entry["hostnames"]}
         gateways = self.template["metadata"].get("annotations", {}).get(HOST_GATEWAY_NAMES, "")

@@ -32,7 +32,7 @@ EVERY_NODE = "*"
 DOCKER_HOSTNAME = re.compile(r"[0-9a-f]{12}")
 # The version of the conversion rules. Raise it in each release that converts the same file to different pods.
 # `older_versions.rules_needed` must detect each difference that an older release would get wrong.
-RULES = 3
+RULES = 4
 
 
 class Kind(StrEnum):

@@ -7,7 +7,9 @@ inside the pod if its namespace is confined, so it reaches only what the pod can
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
+import shlex
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,9 +18,12 @@ import grpc.aio
 from grpc_health.v1 import health_pb2
 from typing_extensions import override
 
+from kybern import struct
+from kybern.api.errors import StatusError
+from kybern.api.records.compose import hidden_commands
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod
-from kybern.api.types.pods import GrpcAction, HttpGetAction, LifecycleHandler, Probe, TcpSocketAction
+from kybern.api.types.pods import ExecAction, GrpcAction, HttpGetAction, LifecycleHandler, Probe, TcpSocketAction
 from kybern.rpc.credentials import DIRECT_OPTIONS
 from node.agent.confinement import IsConfined, nowhere
 from node.agent.containers.env import SizeBudget, expand
@@ -27,9 +32,11 @@ from node.agent.prober.worker import Prober, ProbeResult
 from node.agent.state.failures import ActionError
 from node.agent.staticpods.file_source import is_static
 from node.runtime.interface import ContainerRuntimeError, Runtime
+from node.volumes.interface import Sources
 
 # How much of an answer is shown.
 _MAX_OUTPUT = 1024
+_MAX_REVEALED = 1000
 # A postStart hook has no timeout of its own.
 _HOOK_TIMEOUT = 3600.0
 # An empty host would mean the node's own loopback.
@@ -39,12 +46,17 @@ _NO_ADDRESS = ProbeResult(False, "the pod has no address")
 class NetworkProber(Prober):
     """Implements `Prober`."""
 
-    def __init__(self, runtime: Runtime, confined: IsConfined = nowhere) -> None:
+    def __init__(self, runtime: Runtime, confined: IsConfined = nowhere, sources: Sources | None = None) -> None:
         self._runtime = runtime
         self._confined = confined
+        self._sources = sources
+        # By container, the real command of a hidden health check, if the image has no shell to run it.
+        self._revealed: dict[str, tuple[str, ...]] = {}
 
     @override
     async def probe(self, probe: Probe, pod: Pod, spec: ContainerSpec, container_id: str, address: str) -> ProbeResult:
+        if probe.exec is not None and (variable := hidden_commands.variable_of(probe.exec.command)):
+            return await self._probe_hidden(probe, variable, pod, spec, container_id)
         plain = not _names_host(probe) or pod.spec.host_network or is_static(pod)
         if plain or await self._confined(pod.namespace) is False:
             return await self._probe(probe, spec, container_id, address, None)
@@ -55,6 +67,27 @@ class NetworkProber(Prober):
         result = await self._probe(probe, spec, container_id, address, origin)
         # An outage of the masters must not restart a container whose probe is meant to come from the node.
         return result if result.ok or certain else replace(result, unknown=True)
+
+    async def _probe_hidden(
+        self, probe: Probe, variable: str, pod: Pod, spec: ContainerSpec, container_id: str
+    ) -> ProbeResult:
+        """Run a health check whose command is in a variable: through the shell, or else as read from its Secret."""
+        if container_id not in self._revealed:
+            result = await self._probe(probe, spec, container_id, "", None)
+            # Runtimes word it differently, but each names the program that it cannot find.
+            if result.ok or hidden_commands.SHELL not in result.message or self._sources is None:
+                return result
+            try:
+                words = await _hidden_words(self._sources, pod, spec, variable)
+            except StatusError as error:
+                return ProbeResult(False, str(error), unknown=True)
+            if not words:
+                return result
+            if len(self._revealed) >= _MAX_REVEALED:
+                self._revealed.clear()
+            self._revealed[container_id] = tuple(word.replace("$", "$$") for word in words)
+        direct = struct.replace(probe, exec=ExecAction(self._revealed[container_id]))
+        return await self._probe(direct, spec, container_id, "", None)
 
     async def _origin(self, container_id: str, uid: str = "") -> tuple[Path | None, bool]:
         """The network namespace for a request that names a host (None: the node's), and whether that is certain."""
@@ -156,6 +189,16 @@ class NetworkProber(Prober):
 
 def _names_host(handler: Probe | LifecycleHandler) -> bool:
     return any(action is not None and action.host for action in (handler.http_get, handler.tcp_socket))
+
+
+async def _hidden_words(sources: Sources, pod: Pod, spec: ContainerSpec, variable: str) -> list[str]:
+    """The words in a container's variable from a Secret, or none if they cannot be had. Raises StatusError."""
+    source = next((each.value_from for each in spec.env if each.name == variable), None)
+    if source is not None and (selector := source.secret_key_ref) is not None:
+        secret = await sources.secret(pod.namespace, selector.name)
+        with contextlib.suppress(KeyError, ValueError):
+            return shlex.split(base64.b64decode(secret.data[selector.key]).decode()) if secret else []
+    return []
 
 
 def _expanded(command: tuple[str, ...], spec: ContainerSpec) -> tuple[str, ...]:

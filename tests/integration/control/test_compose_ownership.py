@@ -133,7 +133,7 @@ async def test_dry_run_shows_the_difference_and_rollback_undoes_it(shop: Shop) -
     with pytest.raises(UserError, match="no earlier apply"):
         await shop.roll_back()
     await apply("two", dry_run=True)
-    assert 'env[V].value: "one" -> "two"' in shop.said
+    assert "data.V: changed\n" in shop.said
     assert 'data.app.conf: "one" -> "two"' in shop.said
     assert "data.PASSWORD: changed\n" in shop.said
     assert applied() == first

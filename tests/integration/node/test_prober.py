@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -12,13 +13,18 @@ import pytest
 from aiohttp import web
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
+from kybern.api.records.compose import hidden_commands
+from kybern.api.resources import SECRETS
 from kybern.api.types import Container as ContainerSpec
+from kybern.api.types import Pod
 from kybern.api.types.pods import LifecycleHandler
+from kybern.client.fake import FakeClient
 from kybern.clock import SystemClock
+from node.agent.api_sources import ApiSources
 from node.agent.prober.prober import NetworkProber
 from node.agent.prober.worker import ProbeResult
 from node.runtime.fake.runtime import FakeRuntime
-from node.runtime.interface import DeadlineError
+from node.runtime.interface import DeadlineError, ExecResult
 from tests.integration.node.probing import ask
 from tests.ports import free_port
 
@@ -171,3 +177,23 @@ async def test_a_command_gets_the_probes_timeout(monkeypatch: pytest.MonkeyPatch
     result = await ask(NetworkProber(runtime), 0, exec={"command": ["sleep", "9"]}, timeoutSeconds=7)
     assert not result.ok
     assert "7 s" in result.message
+
+
+async def test_a_hidden_health_check_runs_in_an_image_without_a_shell(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def exec_sync(container_id: str, command: tuple[str, ...], timeout: float) -> ExecResult:
+        ran.append(list(command))
+        return ExecResult(126, b'exec: "/bin/sh": no such file') if command[0] == "/bin/sh" else ExecResult(0, b"")
+
+    ran: list[list[str]] = []
+    monkeypatch.setattr(runtime := FakeRuntime(SystemClock()), "exec_sync", exec_sync)
+    client, name = FakeClient(SystemClock()), f"{hidden_commands.PREFIX}HEALTHCHECK"
+    data = {name: base64.b64encode(b"/app check 'a $$ b'").decode()}
+    client.put(SECRETS, {"metadata": {"namespace": "shop", "name": "env"}, "data": data})
+    variable = {"name": name, "valueFrom": {"secretKeyRef": {"name": "env", "key": name}}}
+    container = {"name": "c", "env": [variable], "readinessProbe": {"exec": {"command": hidden_commands.running(name)}}}
+    pod = msgspec.convert({"metadata": {"namespace": "shop", "name": "p"}, "spec": {"containers": [container]}}, Pod)
+    prober, (spec,) = NetworkProber(runtime, sources=ApiSources(client)), pod.spec.containers
+    assert spec.readiness_probe is not None
+    for _ in range(2):
+        assert (await prober.probe(spec.readiness_probe, pod, spec, "id", "")).ok
+    assert ran == [hidden_commands.running(name), *2 * [["/app", "check", "a $$ b"]]]

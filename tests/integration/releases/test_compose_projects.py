@@ -26,14 +26,15 @@ services:
     restart: always
     environment: {POSTGRES_PASSWORD: secret, PGDATA: /data/pg}
     env_file: db.env
-    healthcheck: {test: pg_isready, interval: 5s}
+    healthcheck: {test: 'pg_isready -U ${ROLE:-app}', interval: 5s}
     volumes: ["db:/data", "./db.conf:/etc/db.conf:ro"]
     networks: {back: {aliases: [database]}}
     shm_size: 128m
   seed:
     image: ends
     restart: "no"
-    command: [psql, -c, "insert into rows values ('$$1')"]
+    environment: {TABLE: '${TABLE:-rows}'}
+    command: [psql, '-U${ROLE:-seed}', -c, "insert into rows values ('$$1')"]
     depends_on: [db]
     networks: [back]
   setup: {image: ends, depends_on: [db], networks: [back]}
@@ -42,7 +43,7 @@ services:
     user: "1000:1000"
     hostname: shop
     ports: ["8001:8080"]
-    labels: {team: blue}
+    labels: {team: blue, tier: '${TIER:-gold}'}
     depends_on: {seed: {condition: service_completed_successfully}}
     networks: [back, front]
     secrets: [token]
@@ -89,6 +90,7 @@ async def what_runs(shop: Shop) -> dict[str, object]:
         ("392f42b6", OLDER, False),
         ("392f42b6", UP, True),
         ("526db4c8", UP, True),
+        ("1821643e", UP, True),
     ],
 )
 async def test_an_unchanged_project_stays_as_it_runs(
@@ -116,7 +118,7 @@ async def test_an_unchanged_project_stays_as_it_runs(
         await up(shop, like_up=like_up)
         after = await what_runs(shop)
         assert [service for service in before if after[service] != before[service]] == ["db"], shop.said
-        # The first release reads no record, and 0.4.0 converts this service in the same way.
+        # The first release reads no record.
         if commit in ("fe3da8da", "6c783d3c"):
             code, said = await type_as(release, shop, verb)
             assert (code, "a newer kybern has applied the project" in said) == (1, True), said

@@ -38,6 +38,8 @@ class Stamp(msgspec.Struct, frozen=True):
     rules: int
     # The digest of the modes and owners of its mounted files. Legacy (0.4.0): its stamps have none.
     attributes: str = ""
+    # As `ConvertOptions.salt`. Legacy (0.6.0): its stamps have none.
+    salt: str = ""
 
     def follows(self, earlier: Stamp) -> bool:
         """Return whether the user asks for the same workload as in the `earlier` stamp.

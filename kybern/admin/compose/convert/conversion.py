@@ -21,6 +21,7 @@ from kybern.admin.compose import naming, notes
 from kybern.admin.compose.convert import staging
 from kybern.admin.compose.convert.https import sites
 from kybern.admin.compose.convert.https.ingresses import routes_in
+from kybern.admin.compose.convert.https.site_files import SiteFiles
 from kybern.admin.compose.convert.service import (
     addresses,
     backup_hooks,
@@ -31,6 +32,7 @@ from kybern.admin.compose.convert.service import (
     ofelia,
     shared_network,
     tasks,
+    variables,
     workload,
 )
 from kybern.admin.compose.convert.service.build import Build
@@ -109,6 +111,8 @@ class ConvertedProject:
     # The kind and name of the shared objects that stay as the cluster has them, because the command does not name their
     # services.
     kept: frozenset[tuple[str, str]] = frozenset()
+    # As `SiteFiles.rehashed`.
+    rehashed: frozenset[tuple[str, str]] = frozenset()
 
     @property
     def network_labels(self) -> list[str]:
@@ -131,7 +135,8 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
     naming.labels_of(project.networks, "the networks")
     where = namespace or project.name
     settings, collected = settings or ConvertOptions(), Notes()
-    project, routes = sites.plan(project, where, settings, collected)
+    files = SiteFiles(project, settings, collected)
+    project, routes = sites.plan(project, where, settings, files)
     if settings.mounted.record.original:
         project = staging.isolate_copy(project, where, collected)
     named = claim_names.of_volumes(project, settings.mounted)
@@ -164,7 +169,8 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         addresses.note_reliance(pod, has_dnsrr=has_dnsrr)
     scheduled = _tasks(pods, hosts, schedule)
     order = _start_order(conditions)
-    for name in pods:
+    for name, pod in pods.items():
+        variables.store(pod)
         _note_dependencies(pods, name, conditions[name])
     conditions = shared_network.join(pods, hosts, conditions)
     refused = [name for name, pod in pods.items() if pod.refused]
@@ -213,6 +219,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         shared_volumes=frozenset(claim for key, claim in named.items() if claim_names.is_named(project, key)),
         renamed=claim_names.renamed(project, building.volumes),
         on_every_node=storage.on_every_node,
+        rehashed=frozenset(files.rehashed),
     )
 
 
@@ -225,6 +232,7 @@ def _tasks(
         scheduled[name] = [*tasks.read(pod.building.project, name), *schedule.tasks.get(name, ())]
         if original := pod.building.settings.mounted.record.original:
             scheduled[name] = staging.without_tasks_of(original, name, scheduled[name], pod.building.notes)
+        pod.variables |= {key: text for task in scheduled[name] for key, text in tasks.hidden_values(task).items()}
         names += [tasks.name_of(pod.label, task) for task in scheduled[name]]
         if scheduled[name] and name in hosts:
             raise ComposeError(f"{name} has the network of {hosts[name]}, which a scheduled task of it cannot join")

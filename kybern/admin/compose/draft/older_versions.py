@@ -18,14 +18,14 @@ from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.https.ingresses import has_stated_guard
 from kybern.admin.compose.convert.service import anonymous
 from kybern.admin.compose.convert.storage.copies import without_attributes
-from kybern.admin.compose.mounted import COPY_PREFIX, Record
+from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Record
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
 from kybern.api.records.compose import docker_extras, docker_network, finished_pods, like_docker
 from kybern.api.records.ingress import ingress_annotations
 from kybern.formatting import several
 
-# Legacy (0.5.0): the number of its conversion rules. It may go on deploying a project of the present rules, because it
+# Legacy (0.5.0): the number of its conversion rules. It may go on deploying a project without variables, because it
 # keeps the pods of unchanged services.
 RULES_OF_0_5 = 2
 # Legacy (0.4.0): its nodes ignore these annotations. Each is listed with its key in `x-kybern.https`.
@@ -74,6 +74,10 @@ def rules_needed(converted: ConvertedProject, record: Record, *, converts_anew: 
 
     Legacy (0.4.0): it may go on deploying a project for which it generates the same pods.
     """
+    # Legacy (0.6.0): it would write the values of a changed service's variables into its pods again.
+    containers = (each for workload in converted.workloads for each in containers_of(workload.document))
+    if converts_anew and any("valueFrom" in entry for each in containers for entry in each.get("env", ())):
+        return RULES
     # Such a client knows no restrictions of sites, so its rollback, or its deploy of an older checkout, would silently
     # open one.
     if any(map(has_stated_guard, converted.shared)):

@@ -16,12 +16,14 @@ from typing import Any
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ObjectName, containers_of, references
 from kybern.admin.compose.convert.conversion import Workload
-from kybern.admin.compose.convert.service import anonymous, behind_ingress, overlap
+from kybern.admin.compose.convert.service import anonymous, behind_ingress, overlap, variables
+from kybern.admin.compose.convert.service.pod_builder import HIDDEN
 from kybern.admin.compose.convert.storage.copies import without_attributes
 from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.ownership import Document
 from kybern.api.helpers.sysctls import DOCKER_SYSCTLS
 from kybern.api.records.compose import like_docker
+from kybern.api.records.compose.hidden_commands import PREFIX
 from kybern.struct import replace
 
 Objects = Mapping[ObjectName, Document]
@@ -60,6 +62,8 @@ def is_same(present: Document, stored: Objects, desired: Workload, objects: Obje
         digests = {_annotations(present).get(_IMAGE_DIGEST, ""), containers_of(new)[0]["image"].partition("@")[2]}
         if len(digests - {""}) > 1:
             return False
+    annotations = new["spec"]["template"]["metadata"].get("annotations", {})
+    annotations |= with_hidden_of(annotations, _annotations(present))
     mounted, asked = _mounts(present, stored), _mounts(new, objects)
     left_out = _may_be_left_out(desired, with_folders=is_legacy(present)) - mounted.keys()
     if mounted != {path: source for path, source in asked.items() if path not in left_out}:
@@ -74,6 +78,11 @@ def _tag_or_pin(one: str, other: str) -> bool:
 def user_annotations(metadata: Document) -> dict[str, str]:
     """Return the annotations that come from `labels` in the Compose file, without Kybern's and kubectl's own."""
     return {k: text for k, text in metadata.get("annotations", {}).items() if not k.startswith(_NOT_FROM_THE_FILE)}
+
+
+def with_hidden_of(annotations: Mapping[str, str], earlier: Mapping[str, str]) -> dict[str, str]:
+    """Return annotations in which each hidden value counts as the `earlier` one, which older versions did not hide."""
+    return {key: earlier.get(key, text) if text == HIDDEN else text for key, text in annotations.items()}
 
 
 def _annotations(workload: Document) -> dict[str, str]:
@@ -131,7 +140,10 @@ def _settings(workload: Document, objects: Objects, *, legacy: bool) -> object:
         container.pop("volumeMounts", None)
         # Only host ports are compared. Other container ports have no effect, and may come from the image.
         container["ports"] = [port for port in container.get("ports", ()) if port.get("hostPort")]
-        container["env"] = {entry["name"]: _value(entry, objects) for entry in container.get("env", ())}
+        values = {entry["name"]: _value(entry, objects) for entry in container.get("env", ())}
+        hidden = {name: value for name, value in values.items() if name.startswith(PREFIX) and isinstance(value, bytes)}
+        variables.reveal(container, hidden)
+        container["env"] = {name: value for name, value in values.items() if name not in hidden}
     networks = {key for key in template["metadata"].get("labels", {}) if key.startswith((naming.NETWORK, naming.ALIAS))}
     labels = user_annotations(template["metadata"])
     if legacy:

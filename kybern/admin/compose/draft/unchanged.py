@@ -44,7 +44,9 @@ def stamps_of(project: Project, settings: ConvertOptions, converted: ConvertedPr
     whole = _digest([sources, settings.volume_size, repr(settings.https)])
     outputs = {name_of(each.document)[1]: _digest(each.document["spec"]) for each in converted.workloads}
     attributes = {name_of(each.document)[1]: _attributes(each.document) for each in converted.workloads}
-    return {name: Stamp(sources[name], outputs[name], whole, RULES, attributes[name]) for name in sources}
+    return {
+        name: Stamp(sources[name], outputs[name], whole, RULES, attributes[name], settings.salt) for name in sources
+    }
 
 
 def _attributes(workload: Document) -> str:
@@ -152,8 +154,9 @@ def _runs_as_asked(
     has_strategy = "rollingUpdate" in old["spec"].get("strategy", ()) or "update_config" in (
         definition.get("deploy") or ()
     )
+    labels, old_labels = (same_service.user_annotations(each["metadata"]) for each in (new, old))
     return (
-        same_service.user_annotations(new["metadata"]) == same_service.user_annotations(old["metadata"])
+        same_service.with_hidden_of(labels, old_labels) == old_labels
         and (not has_strategy or new["spec"].get("strategy") == old["spec"].get("strategy"))
         and (same_service.is_legacy(old) or (_listed_files(old), _copies(old)) == (_listed_files(new), _copies(new)))
         and cluster_images.annotated_digests([old]) in ({}, cluster_images.annotated_digests([new]))

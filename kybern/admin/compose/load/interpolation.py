@@ -25,27 +25,39 @@ _OPERATOR = re.compile(r":?[-?+]")
 
 
 class Variables:
-    """Values for `$NAME`. Tracks the names that are unset."""
+    """Values for `$NAME`. Tracks the names that are unset, and the texts that have got a value."""
 
     def __init__(self, values: Mapping[str, str]) -> None:
         self.values = values
         self.missing: dict[str, None] = {}
+        # As `Project.interpolated`.
+        self.interpolated: dict[tuple[str, str], str] = {}
 
-    def fill(self, value: Any, path: str) -> Any:
-        """Interpolate variables in a value, leaving keys unchanged.
+    def fill(self, value: Any, path: str, keys: tuple[str, ...] = ()) -> Any:
+        """Interpolate variables in a value, leaving keys unchanged. `keys` are those that lead to it in its file.
 
         Raises:
             ComposeError: for a stray `$`, and for `${NAME:?text}` when there is no such variable.
         """
         if isinstance(value, str):
-            return self.text(value, path) if "$" in value else value
+            return self._noted(value, path, keys) if "$" in value else value
         if isinstance(value, dict):
-            return {k: self.fill(v, f"{path}.{k}" if path else k) for k, v in value.items()}
+            return {k: self.fill(v, f"{path}.{k}" if path else k, (*keys, k)) for k, v in value.items()}
         if isinstance(value, list):
-            return [self.fill(v, f"{path}[{n}]") for n, v in enumerate(value)]
+            return [self.fill(v, f"{path}[{n}]", keys) for n, v in enumerate(value)]
         if isinstance(value, Override):
-            return Override(self.fill(value.value, path))
+            return Override(self.fill(value.value, path, keys))
         return value
+
+    def _noted(self, template: str, path: str, keys: tuple[str, ...]) -> str:
+        text, written = self.text(template, path), template.replace("$$", "$")
+        if text != written:
+            field = "".join(keys[2:3] if keys[:1] == ("services",) else keys[:1])
+            self.interpolated[field, text] = written
+            # Labels may be written as a list of NAME=VALUE.
+            if keys[-1:] == ("labels",):
+                self.interpolated[field, text.partition("=")[2]] = written
+        return text
 
     def text(self, template: str, path: str) -> str:
         """Interpolate one string."""

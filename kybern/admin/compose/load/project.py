@@ -60,6 +60,14 @@ class Project:
     dormant: Mapping[str, Document] = field(default_factory=dict)
     # Whether the name comes from an option or a shell variable, rather than from the file or its folder.
     is_named_by_user: bool = False
+    # The texts that have got a variable's value, each with its field of a service, or else with its section. The values
+    # are those texts as they are written.
+    interpolated: Mapping[tuple[str, str], str] = field(default_factory=dict)
+
+    def has_variables(self, key: str, value: object) -> bool:
+        """Return whether a text, or any in a list, has got a variable's value. `key` is as in `interpolated`."""
+        texts = value if isinstance(value, list) else [value]
+        return any(isinstance(text, str) and text and (key, text) in self.interpolated for text in texts)
 
 
 def load(asked: LoadOptions) -> Project:
@@ -96,6 +104,7 @@ def load(asked: LoadOptions) -> Project:
         variables=values,
         models=bool(document.get("models")),
         is_named_by_user=bool(asked.name or asked.environment.get("COMPOSE_PROJECT_NAME")),
+        interpolated=variables.interpolated,
     )
 
 
@@ -177,6 +186,7 @@ def _read_document(
         for included in entry["path"]:
             part = merge_values(part, _read(Path(included), inner, scoped, (*above, path)))
         variables.missing |= scoped.missing
+        variables.interpolated |= scoped.interpolated
         _root_builds(part, inner)
         result = merge_values(result, part)
     services = document.get("services") or {}

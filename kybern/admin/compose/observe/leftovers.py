@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
+from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import (
     CLAIM,
     ObjectName,
@@ -58,6 +59,8 @@ def removals(converted: ConvertedProject, state: State, renamed: Collection[str]
             or name in of_replaced
             or service_of(document) in renamed
             or (name[0] == "Service" and name[1] in renamed)
+            # A config that has moved into a Secret must not stay readable.
+            or (name[0] == "ConfigMap" and ("Secret", name[1] + naming.CONFIG_SUFFIX) in desired)
         ):
             result.outdated.append(name)
         else:

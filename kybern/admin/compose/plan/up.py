@@ -134,7 +134,7 @@ def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp])
     """Return whether the deploy changes anything that a rollback would undo. For a `run`, only workloads count."""
     if goal.scope.idle:
         return bool(demands.changed_workloads)
-    changed = {name for name, step in demands.steps.items() if step.changes}
+    changed = {name for name, step in demands.steps.items() if step.changes} - goal.converted.rehashed
     changed -= {name_of(each) for each in goal.converted.shared if _only_switches_maintenance(each, goal.state)}
     current = goal.state.history.current
     is_edited = any(name not in stamps or stamps[name].source != old.source for name, old in current.stamps.items())

@@ -12,6 +12,7 @@ To *inspect* an image is to have a node pull it and report what it declares, suc
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -112,7 +113,9 @@ class Preparer:
                 settings = replace(settings, https=settings.https.on_top_of(inheritance.state.owned))
         else:
             state = await parents.with_originals_tasks(client, state)
-        settings = renames.on_top_of(replace(settings, policy=options.policy), state, project, options.renames)
+        salts = (stamp.salt for entry in state.history.entries.values() for stamp in entry.stamps.values())
+        settings = replace(settings, policy=options.policy, salt=next(filter(None, salts), secrets.token_hex(16)))
+        settings = renames.on_top_of(settings, state, project, options.renames)
         converted = convert(project, settings, namespace)
         if inheritance is None:
             inheritance = await parents.read_original(client, state, converted.shared)

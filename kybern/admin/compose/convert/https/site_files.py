@@ -8,13 +8,13 @@ from __future__ import annotations
 import hashlib
 import re
 from base64 import b64encode
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 import msgspec
 
-from kybern.admin.compose import naming, ownership
+from kybern.admin.compose import naming
 from kybern.admin.compose.convert.service.config_objects import content_object, content_of
+from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.convert.storage.volumes import contents_of
 from kybern.admin.compose.load.definitions import declared_name, is_external
 from kybern.admin.compose.load.fields import Fields
@@ -25,10 +25,12 @@ from kybern.api.records.ingress import htpasswd
 from kybern.api.records.ingress.ingress_annotations import MAX_PAGE_BYTES
 from kybern.api.types import Secret
 from kybern.document import Document
+from kybern.formats import sha_crypt
 
 # Matches a password that is hashed already. Even a hash that the proxy cannot check must be recognized, so that it is
 # refused rather than taken for the password itself.
 _LIKE_A_HASH = re.compile(r"\$+(?:apr1|[0-9][a-z]?|y|argon2[a-z]*)\$|\{S?SHA\}")
+_OWN_HASH = re.compile(r"\$6\$([0-9a-f]{16})\$.*")
 
 
 class _MissingError(ValueError):
@@ -37,20 +39,29 @@ class _MissingError(ValueError):
 
 @dataclass
 class SiteFiles:
-    """Collects the Secrets that the routes need. `applied` has the project's objects in the cluster."""
+    """Collects the Secrets that the routes need."""
 
     project: Project
-    applied: Mapping[tuple[str, str], ownership.Document]
+    settings: ConvertOptions
     notes: Notes
     secrets: dict[str, Document] = field(default_factory=dict)
+    # Legacy (0.6.0): the Secrets whose hashes it made without a salt, and whose users and passwords stay the same.
+    rehashed: set[tuple[str, str]] = field(default_factory=set)
 
     def users(self, name: str) -> str:
         """Add the Secret for the users in a Compose secret, and return its name."""
         if external := self._external(name, "an htpasswd file in the key auth"):
             return external
         secret = self._name("users", name)
-        text = self._text_or_applied(name, secret, "auth")
-        document = content_object("Secret", secret, {"auth": _hashed(text).encode()})
+        passwords = _passwords(self._text_or_applied(name, secret, "auth"))
+        lines = (self._applied(secret, "auth") or b"").decode(errors="replace").split()
+        before = dict(line.partition(":")[::2] for line in lines)
+        salt = f"{self.settings.salt} {secret}"
+        hashes = {user: _hashed(text, before.get(user, ""), f"{salt} {user}") for user, text in passwords.items()}
+        if before.keys() == hashes.keys() and all(before[u] in (hashes[u], _unsalted(passwords[u])) for u in hashes):
+            self.rehashed.add(("Secret", secret))
+        text = "\n".join(f"{user}:{hashed}" for user, hashed in hashes.items())
+        document = content_object("Secret", secret, {"auth": text.encode()})
         htpasswd.users_of(document["data"], by_key=False)
         return self._keep(document)
 
@@ -96,12 +107,15 @@ class SiteFiles:
         )
         return label
 
+    def _applied(self, secret: str, key: str) -> bytes | None:
+        return content_of(self.settings.applied.get(("Secret", secret), {}), key)
+
     def _text_or_applied(self, name: str, secret: str, key: str) -> str:
         try:
             return self._text("secrets", name)
         except _MissingError as error:
             # Secrets are rarely in git, so a colleague's checkout may lack the file. Keep what the cluster has.
-            if (contents := content_of(self.applied.get(("Secret", secret), {}), key)) is None:
+            if (contents := self._applied(secret, key)) is None:
                 raise
             self.notes.add("", f"secrets.{name}", f"{error}; the Secret keeps the contents that it has in the cluster")
             return contents.decode(errors="replace")
@@ -118,11 +132,21 @@ class SiteFiles:
         return re.sub(r"\r\n?", "\n", decode_text(contents, f"{part}.{name}"))
 
 
-def _hashed(text: str) -> str:
-    """Turn lines of `USER:PASSWORD` into an htpasswd file.
+def _hashed(password: str, before: str, seed: str) -> str:
+    """Return a password's hash: the one from `before` if that still fits, so that `up` sees no change."""
+    if _LIKE_A_HASH.match(password):
+        return password
+    if (own := _OWN_HASH.fullmatch(before)) and sha_crypt.hashed(password, own[1]) == before:
+        return before
+    return sha_crypt.hashed(password, hashlib.sha256(seed.encode()).hexdigest()[: sha_crypt.MAX_SALT_LENGTH])
 
-    The hashes have no salt, so that the same input gives the same Secret, and `up` sees no change.
-    """
+
+def _unsalted(password: str) -> str:
+    return f"{{SHA}}{b64encode(hashlib.sha1(password.encode(), usedforsecurity=False).digest()).decode()}"
+
+
+def _passwords(text: str) -> dict[str, str]:
+    """Parse lines of `USER:PASSWORD`."""
     users: dict[str, str] = {}
     for number, line in enumerate(map(str.strip, text.split("\n")), 1):
         if not line or line.startswith("#"):
@@ -132,8 +156,7 @@ def _hashed(text: str) -> str:
             raise ValueError(f"line {number} of the secret must be USER:PASSWORD")
         if user in users:
             raise ValueError(f"line {number} of the secret repeats a user")
-        digest = hashlib.sha1(password.encode(), usedforsecurity=False).digest()
-        users[user] = password if _LIKE_A_HASH.match(password) else f"{{SHA}}{b64encode(digest).decode()}"
+        users[user] = password
     if not users:
         raise ValueError("the secret needs a line USER:PASSWORD")
-    return "\n".join(f"{user}:{hashed}" for user, hashed in users.items())
+    return users

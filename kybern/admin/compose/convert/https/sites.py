@@ -53,7 +53,9 @@ class _Labelled:
         return [(r.service, r.field) for r in self.routes] + [(e.service, e.field) for e in self.errors]
 
 
-def plan(project: Project, namespace: str, settings: ConvertOptions, notes: Notes) -> tuple[Project, list[Document]]:
+def plan(
+    project: Project, namespace: str, settings: ConvertOptions, files: SiteFiles
+) -> tuple[Project, list[Document]]:
     """Return the project as it runs behind the Ingress proxy, and its routes' objects in the order to apply them.
 
     If any route cannot be served, there is a blocking note and no Ingress at all. With only that route missing, a
@@ -61,9 +63,9 @@ def plan(project: Project, namespace: str, settings: ConvertOptions, notes: Note
 
     Raises ComposeError if `x-kybern` is malformed.
     """
+    notes = files.notes
     choices, labelled = settings.https, _read_labels(project, notes)
     stored_choices = choices.documents(project.name, has_labels=bool(labelled.origins))
-    files = SiteFiles(project, settings.applied, notes)
     try:
         routes = site_keys.routes(project, choices, files)
         _require_clear_restrictions(routes)

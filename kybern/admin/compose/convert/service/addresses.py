@@ -44,7 +44,7 @@ def _settings(pod: PodBuilder) -> Iterator[str]:
     """Yield the texts that may hold a service's settings: image and command, variables, and small mounted files."""
     container = pod.container
     yield " ".join((container["image"], *container.get("command", ()), *container.get("args", ())))
-    yield from (f"{entry['name']}={entry.get('value', '')}" for entry in container.get("env", ()))
+    yield from (f"{name}={value}" for name, value in pod.variables.items())
     for volume in pod.spec.get("volumes", ()):
         for kind, field, key in (("ConfigMap", "configMap", "name"), ("Secret", "secret", "secretName")):
             document = pod.building.objects.get((kind, volume.get(field, {}).get(key, "")), {})

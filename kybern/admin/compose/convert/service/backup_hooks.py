@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 
+from kybern.admin.compose.convert.service import variables
 from kybern.admin.compose.convert.service.pod_builder import PodBuilder
 from kybern.admin.compose.load import extension, schema
 from kybern.api.records.backups import volume_transfers
+from kybern.api.records.compose.hidden_commands import SHELL
 
 _MAX_TIMEOUT = 3600
 
@@ -24,6 +26,9 @@ def read(pod: PodBuilder) -> None:
         is_list = isinstance(backup.left().get(key), list)
         if words := backup.texts(key):
             annotations[annotation] = json.dumps(words) if is_list else words[0]
+            command = words if is_list else [SHELL, "-c", *words]
+            if variables.runs_in_shell(command) and pod.building.project.has_variables(extension.KEY, words):
+                annotations[annotation] = json.dumps(variables.hide_command(pod, f"backup_{key}", command))
     is_given = backup.left().get("pause") is not None
     if (pause := backup.flag("pause")) or is_given:
         annotations[volume_transfers.PAUSE] = "true" if pause else "false"

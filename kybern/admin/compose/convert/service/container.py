@@ -3,8 +3,7 @@
 `conversion.py` calls `read` and then `read_pod_settings` for each service. Both take keys from the service's
 `PodBuilder`, and fill in its container and pod spec. `pod.ask` records a setting that Kubernetes has no field for,
 which the node reads from an annotation. `pod.note` and `pod.remark` tell the user of a difference from Compose, and
-`pod.refuse` blocks a service that would run without one of its restrictions. Variables that look secret go into a
-Secret.
+`pod.refuse` blocks a service that would run without one of its restrictions.
 """
 
 from __future__ import annotations
@@ -23,8 +22,8 @@ from kybern.admin.compose.convert.service import (
     name_servers,
     one_off,
     process_limits,
+    variables,
 )
-from kybern.admin.compose.convert.service.config_objects import content_object
 from kybern.admin.compose.convert.service.placement import ARCHITECTURES
 from kybern.admin.compose.convert.service.pod_builder import PodBuilder
 from kybern.admin.compose.errors import ComposeError
@@ -37,15 +36,6 @@ from kybern.api.syntax import names
 from kybern.api.wellknown import LABEL_ARCH, LABEL_OS
 from kybern.document import Document
 
-# Matches the names of variables that hold secrets. NAME_FILE is only a path, so it is excluded.
-_SECRET = re.compile(
-    r"(PASS|PWD|SECRET|TOKEN|CREDENTIAL|(API|ACCESS|PRIVATE)_?KEY|(KEYS?|SALT|DSN)(?![a-z]))(?!.*_FILE$)", re.I
-)
-# Matches a password within a URL or a connection string.
-_SECRET_VALUE = re.compile(r"://[^\s/:@]*:[^\s@]+@|(pass(word|wd)?|pwd|secret|token)\s*[=:]", re.I)
-# Any variable that contains a secret's value is secret too, if that value is this long. A shorter one, such as `true`
-# or `admin`, occurs in other values by chance.
-_MIN_SECRET_LENGTH = 6
 _PULL_POLICIES = {"always": "Always", "never": "Never", "missing": "IfNotPresent", "if_not_present": "IfNotPresent",
          "build": "IfNotPresent", "daily": "Always", "weekly": "Always", "refresh": "Always"}  # fmt: skip
 # The values of `runtime` that isolate no more than a node's default runtime, and so need no RuntimeClass.
@@ -62,7 +52,7 @@ def read(pod: PodBuilder) -> None:
     for key, field in (("entrypoint", "command"), ("command", "args")):
         argv = _argv(pod, key)
         if argv is not None:
-            container[field] = [escape_expansion(word) for word in argv]
+            container[field] = variables.hide_words(pod, key, argv)
     if container.get("command") == []:
         # `entrypoint: []` clears the image's entrypoint, but an empty `command` in Kubernetes keeps it. So the
         # arguments become the command.
@@ -117,6 +107,8 @@ def _lifecycle(pod: PodBuilder) -> None:
         hooks = fields.take(key)
         if isinstance(hooks, list) and len(hooks) == 1 and isinstance(hooks[0], dict) and set(hooks[0]) == {"command"}:
             argv = _argv(pod, "command", Fields(hooks[0], f"{fields.path}.{key}[0]"))
+            if argv and variables.runs_in_shell(argv) and pod.building.project.has_variables(key, hooks[0]["command"]):
+                argv = variables.hide_command(pod, key, argv)
             lifecycle |= {field: {"exec": {"command": argv}}} if argv else {}
         else:
             fields.put(key, hooks)
@@ -133,14 +125,9 @@ def _lifecycle(pod: PodBuilder) -> None:
         pod.container["lifecycle"] = lifecycle
 
 
-def escape_expansion(text: str) -> str:
-    """Escape text against Kubernetes' expansion of `$(NAME)` and `$$`."""
-    return text.replace("$", "$$") if "$$" in text or "$(" in text else text
-
-
 def _environment(pod: PodBuilder) -> None:
     fields = pod.fields
-    variables = pod.building.project.variables
+    outer = pod.building.project.variables
     values: dict[str, str | None] = {}
     own = fields.pairs("environment")
     absent_files = []
@@ -148,42 +135,20 @@ def _environment(pod: PodBuilder) -> None:
         path = Path(entry.text("path") or "")
         required = "required" not in entry or entry.flag("required")
         if path.is_file():
-            known = {k: v for part in (values, own, variables) for k, v in part.items() if v is not None}
+            known = {k: v for part in (values, own, outer) for k, v in part.items() if v is not None}
             values |= env_file(path, known, raw=entry.text("format") == "raw")
         elif required:
             pod.note("env_file", f"{path} does not exist, so its variables are missing")
             absent_files.append(str(path))
     values |= own
-    filled = {n: variables.get(n) if v is None else v for n, v in values.items()}
+    filled = {n: outer.get(n) if v is None else v for n, v in values.items()}
     lost_variables.check(pod, filled, absent_files)
-    pod.unset_variables = [name for name, value in filled.items() if not value and _SECRET.search(name)]
-    secret_names = _secret_names({name: value for name, value in filled.items() if value})
-    secret: dict[str, str] = {}
-    result: list[Document] = []
+    pod.unset_variables = [name for name, value in filled.items() if not value and lost_variables.is_credential(name)]
     for name, value in filled.items():
-        if value is None:
-            continue
-        if names.environment(name):
+        if value is not None and names.environment(name):
             pod.note("environment", f"{name!r} is not a valid variable name")
-        elif name in secret_names and not names.config_key(name):
-            secret[name] = value
-            reference = {"name": f"{pod.label}-environment", "key": name}
-            result.append({"name": name, "valueFrom": {"secretKeyRef": reference}})
-        else:
-            result.append({"name": name, "value": escape_expansion(value)})
-    if result:
-        pod.container["env"] = result
-    if secret:
-        pod.depend(secret)
-        contents = {name: value.encode() for name, value in secret.items()}
-        pod.building.add_object(content_object("Secret", f"{pod.label}-environment", contents))
-
-
-def _secret_names(variables: dict[str, str]) -> set[str]:
-    """Return the variables whose name or value looks secret, and those that contain the value of such a variable."""
-    secrets = {name: value for name, value in variables.items() if _SECRET.search(name) or _SECRET_VALUE.search(value)}
-    long_values = {value for value in secrets.values() if len(value) >= _MIN_SECRET_LENGTH}
-    return {*secrets, *(name for name, value in variables.items() if any(secret in value for secret in long_values))}
+        elif value is not None:
+            pod.variables[name] = value
 
 
 def _security(pod: PodBuilder) -> None:
@@ -331,9 +296,11 @@ def _readiness_probe(pod: PodBuilder) -> None:
     if argv[0] not in ("CMD", "CMD-SHELL") or len(argv) < 2:
         raise ComposeError(f"{check.path}.test must begin with CMD, CMD-SHELL or NONE, and say what to run")
     command = argv[1:] if argv[0] == "CMD" else ["/bin/sh", "-c", *argv[1:]]
+    if pod.building.project.has_variables("healthcheck", test):
+        command = variables.hide_command(pod, "healthcheck", command)
     interval = times["interval"] or _DEFAULT_HEALTH["interval"]
     pod.container["readinessProbe"] = {
-        "exec": {"command": [escape_expansion(word) for word in command]},
+        "exec": {"command": [variables.escape_expansion(word) for word in command]},
         "periodSeconds": max(math.ceil(interval), 1),
         "timeoutSeconds": max(math.ceil(times["timeout"] or _DEFAULT_HEALTH["timeout"]), 1),
         "failureThreshold": max(retries or 3, 1),

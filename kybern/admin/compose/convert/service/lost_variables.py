@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from kybern.admin.compose.convert.service.pod_builder import PodBuilder
 from kybern.admin.compose.notes import Blocker
 from kybern.document import Document
 from kybern.formatting import several
+
+# NAME_FILE is only a path, so it is excluded.
+_CREDENTIAL = re.compile(
+    r"(PASS|PWD|SECRET|TOKEN|CREDENTIAL|(API|ACCESS|PRIVATE)_?KEY|(KEYS?|SALT|DSN)(?![a-z]))(?!.*_FILE$)", re.I
+)
+_CONNECTION = re.compile(r"UR[LI]|CONNECTION", re.I)
+
+
+def is_credential(name: str) -> bool:
+    """Return whether a variable's name suggests that the service is open or broken without its value."""
+    return bool(_CREDENTIAL.search(name))
 
 
 def check(pod: PodBuilder, values: Mapping[str, str | None], absent_files: Sequence[str]) -> None:
@@ -19,8 +31,9 @@ def check(pod: PodBuilder, values: Mapping[str, str | None], absent_files: Seque
     if absent_files and (lost := [entry["name"] for entry in present if entry["name"] not in values]):
         problem = f"without {several(absent_files)}, the service would lose {several(lost)}"
         pod.note("env_file", Blocker(f"{problem}. Get the file, or take it out of `env_file`"))
-    # Leaving a variable unset is a usual way to switch an option off, so only secret variables count.
+    # Leaving a variable unset is a usual way to switch an option off, so only credentials and connections count.
     secrets = [entry["name"] for entry in present if "valueFrom" in entry and entry["name"] in values]
+    secrets = [name for name in secrets if is_credential(name) or _CONNECTION.search(name)]
     missing = pod.building.project.missing
     not_passed = [name for name in secrets if values[name] is None]
     emptied = [name for name in secrets if missing and values[name] == ""]

@@ -169,6 +169,7 @@ def _task(project: Project, schedulers: list[str], name: str, settings: Mapping[
         zone,
         dict(entry.partition("=")[::2] for entry in entries if entry and is_exec),
         may_overlap=is_exec and settings.get("no-overlap", "").lower() not in ("true", "t", "1"),
+        has_variables=any(project.has_variables(key, [*settings.values()]) for key in ("labels", "deploy")),
     )
     if problem := tasks.problem_of(task):
         raise _UnconvertibleError(problem)

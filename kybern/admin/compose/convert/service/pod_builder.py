@@ -32,6 +32,8 @@ from kybern.struct import replace
 
 # The API's object size limit, minus overhead.
 MAX_CONTENT_BYTES = 1_000_000
+# Stands for the value of a label that comes from a variable.
+HIDDEN = "(hidden)"
 
 
 @dataclass(frozen=True)
@@ -60,6 +62,9 @@ class ConvertOptions:
     # The services whose exit the command waits for. Without `restart`, they are not restarted even if they fail.
     run_once: frozenset[str] = frozenset()
     policy: Policy = COMPOSE
+    # The project's own random text, which only its Secrets hold. Without it, the digest of a pod's variables, which the
+    # role `view` reads, would give a weak password away.
+    salt: str = ""
 
 
 @dataclass
@@ -104,6 +109,8 @@ class PodBuilder:
     writes_to_volume: bool = False
     # The paths in the container at which the Compose file has a bind mount.
     binds: list[str] = field(default_factory=list)
+    # The container's variables, which `variables.py` puts into a Secret.
+    variables: dict[str, str] = field(default_factory=dict)
     # The variables that are empty or unset, and whose names suggest a secret.
     unset_variables: list[str] = field(default_factory=list)
     # Whether the service writes to a node's folder.
@@ -174,8 +181,12 @@ class PodBuilder:
     def annotations_of(self, key: str, labels: Mapping[str, str | None]) -> dict[str, str]:
         """Return Compose labels as annotations, which can hold any text.
 
-        One with an invalid name gets a note instead.
+        One with an invalid name gets a note instead. A value from a variable is hidden, unless the name has a prefix,
+        as those have that Kubernetes' programs read.
         """
+        within = "deploy" if key.startswith("deploy.") else "labels"
+        hidden = [n for n, v in labels.items() if "/" not in n and self.building.project.has_variables(within, v)]
+        labels = {**labels, **dict.fromkeys(hidden, HIDDEN)}
         invalid = [name for name in labels if names.qualified(name.lower())]
         if invalid:
             self.note(key, f"{', '.join(invalid)}: not a valid annotation name")
@@ -187,7 +198,8 @@ class PodBuilder:
 
     def digest(self) -> str:
         """Return a short digest of the contents passed to `depend`, or "" if there are none."""
-        return hashlib.sha256(b"\0".join(self._contents)).hexdigest()[:16] if self._contents else ""
+        salted = b"\0".join((self.building.settings.salt.encode(), *self._contents))
+        return hashlib.sha256(salted).hexdigest()[:16] if self._contents else ""
 
     def mount(self, name: str, volume: Document, path: str, **more: object) -> None:
         """Mount a volume at a path in the container, and add it to the pod unless it is there already."""

@@ -12,7 +12,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.convert.service import container, one_off
+from kybern.admin.compose.convert.service import one_off, variables
 from kybern.admin.compose.convert.service.pod_builder import PodBuilder
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.load import extension, schema
@@ -34,6 +34,8 @@ class Task:
     time_zone: str = ""
     environment: Mapping[str, str] = field(default_factory=dict)
     may_overlap: bool = False
+    # Whether its command or its environment has got a variable's value.
+    has_variables: bool = False
 
 
 def read(project: Project, service: str) -> Iterator[Task]:
@@ -47,7 +49,8 @@ def read(project: Project, service: str) -> Iterator[Task]:
         is_list = isinstance(fields.left().get("command"), list)
         words = fields.texts("command")
         command = words if is_list or not words else ["/bin/sh", "-c", *words]
-        task = Task(name, fields.text("at") or "", command, fields.text("user") or "", fields.text("time_zone") or "")
+        at, user, zone = (fields.text(key) or "" for key in ("at", "user", "time_zone"))
+        task = Task(name, at, command, user, zone, has_variables=project.has_variables(extension.KEY, words))
         if problem := problem_of(task):
             raise ComposeError(f"{fields.path}: {problem}")
         yield task
@@ -84,20 +87,33 @@ def name_of(service: str, task: Task) -> str:
     return naming.label(f"{service}-{task.name}")
 
 
+def hidden_values(task: Task) -> dict[str, str]:
+    """Return the words and values of a task that go into its service's Secret, by the name of their variable."""
+    texts = (*task.command, *task.environment.values()) if task.has_variables else ()
+    return {variables.hidden_name("task", naming.label(task.name), n): text for n, text in enumerate(texts) if text}
+
+
 def cron_job(workload: Mapping[str, Any], task: Task) -> Document:
     """Return a task's CronJob. It is built from the workload as applied, so both have the same image and volumes."""
     metadata = workload["metadata"]
     template = one_off.template(workload, metadata["name"], task.user)
     own = template["spec"]["containers"][0]
+    # Legacy (0.6.0): a workload that it has made lacks these variables.
+    known = {entry["name"] for entry in own.get("env", ())}
+    hidden = {text: f"$({name})" for name, text in hidden_values(task).items() if name in known}
+
+    def written(text: str) -> str:
+        return hidden.get(text) or variables.escape_expansion(text)
+
     if task.command:
         # Replace the entrypoint, not only its arguments. Many entrypoints start the server whatever their arguments
         # are, and that second server would write to the same volumes.
-        own["command"] = [container.escape_expansion(word) for word in task.command]
+        own["command"] = list(map(written, task.command))
         for key in ("args", "lifecycle"):
             own.pop(key, None)
     if task.environment:
         own["env"] = [entry for entry in own.get("env", ()) if entry["name"] not in task.environment]
-        own["env"] += [{"name": k, "value": container.escape_expansion(v)} for k, v in task.environment.items()]
+        own["env"] += [{"name": k, "value": written(v)} for k, v in task.environment.items()]
     spec = {
         "schedule": task.at,
         **({"timeZone": task.time_zone} if task.time_zone else {}),

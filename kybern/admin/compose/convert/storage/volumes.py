@@ -267,6 +267,7 @@ def _reference(pod: PodBuilder, entry: Fields, target: str, part: str, kind: str
     mode = entry.take("mode")
     uid, gid = _id(pod, entry, part, "uid"), _id(pod, entry, part, "gid")
     pod.building.notes.leftovers(pod.service, entry, {}, f"{part}.")
+    kind = "Secret" if _is_from_variables(pod.building.project, part, name) else kind
     source = _source(pod, name, part, kind)
     if source.contents is not None:
         pod.depend(source.contents)
@@ -325,6 +326,13 @@ def _mode(value: Any, entry: Fields) -> int:
     return mode
 
 
+def _is_from_variables(project: Project, part: str, name: str) -> bool:
+    """Return whether a config holds a variable's value, which the role `view` would read in a ConfigMap."""
+    definition = Fields(project.configs.get(name) if part == "configs" else None, f"configs.{name}")
+    has_values = "environment" in definition or project.has_variables(part, definition.take("content"))
+    return has_values and not definition.external()
+
+
 def _source(pod: PodBuilder, name: str, part: str, kind: str) -> _Source:
     building = pod.building
     definitions = getattr(building.project, part)
@@ -344,7 +352,12 @@ def _source(pod: PodBuilder, name: str, part: str, kind: str) -> _Source:
     building.notes.leftovers("", definition, _SOURCE_NOTES, f"{part}.{name}.")
     key = key_of(Path(file).name) if file else key_of(name)
     # Secrets are rarely in git, so a colleague's checkout may lack the file. Keep what the cluster has.
-    if contents is None and (contents := content_of(building.settings.applied.get((kind, label), {}), key)) is not None:
+    stored = building.settings.applied.get((kind, label), {})
+    if part == "configs" and kind == "Secret":
+        # Legacy (0.6.0): it kept such a config in a ConfigMap.
+        legacy, label = building.settings.applied.get(("ConfigMap", label), {}), label + naming.CONFIG_SUFFIX
+        stored = building.settings.applied.get((kind, label), legacy)
+    if contents is None and (contents := content_of(stored, key)) is not None:
         building.notes.add("", f"{part}.{name}", f"{missing}; the {kind} keeps the contents that it has in the cluster")
     if contents is None:
         text = f"{missing}; its services wait until an `up` brings it, with `file:` or `environment:`"

@@ -57,6 +57,8 @@ def judge_apply(
         by_hand = added_to(stored, state.project) if stored is not None else inherited.get(name, Protection())
         after[name] = by_hand.on(document)
     own, of_parent = _present(state), _present(states[-1])
+    # Other hashes of the same passwords admit nobody else.
+    own |= {name: after[name] for name in converted.rehashed & after.keys()}
     # Compare with the parent's objects as long as the project has no workloads. The NetworkPolicy for a published port
     # is dropped from the gains below, because it opens nothing by itself.
     gains = find_gains((own if state.workloads else of_parent).values(), after.values(), renamed)

@@ -8,6 +8,7 @@ from typing import Any
 
 from kybern.admin.compose.convert.conversion import ConvertedProject, convert
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
+from kybern.admin.compose.draft.same_service import contents
 from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.notes import Weight
 from kybern.api import resources
@@ -46,11 +47,23 @@ def texts(result: ConvertedProject, weight: Weight) -> list[str]:
     return [note.text for note in result.notes if note.weight is weight]
 
 
+def with_values(result: ConvertedProject, container: dict[str, Any]) -> dict[str, Any]:
+    """Return a container with the values of its variables in place of the references to their Secret."""
+
+    def resolved(entry: dict[str, Any]) -> dict[str, Any]:
+        if source := entry.get("valueFrom", {}).get("secretKeyRef"):
+            value = contents(of_kind(result, "Secret")[source["name"]])[source["key"]]
+            return {"name": entry["name"], "value": value.decode()}
+        return entry
+
+    return container | ({"env": list(map(resolved, container["env"]))} if "env" in container else {})
+
+
 def service(folder: Path, text: str, **more: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     """Convert a project with one service, and return its workload and its container."""
     result = converted(folder, f"services: {{web: {{image: shop, {text}}}}}\nvolumes: {{data: }}", **more)
     (workload,) = result.workloads
-    return workload.document, workload.document["spec"]["template"]["spec"]["containers"][0]
+    return workload.document, with_values(result, workload.document["spec"]["template"]["spec"]["containers"][0])
 
 
 def notes(result: ConvertedProject) -> list[str]:

@@ -9,21 +9,21 @@ import pytest
 
 from kybern.admin.compose import notes as explanations
 from kybern.admin.compose.convert.conversion import convert
-from kybern.admin.compose.convert.service import container
+from kybern.admin.compose.convert.service import variables
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.api.wellknown import DNS_NAMES
 from kybern.cli.main import run
 from tests.compose.compare import compare
-from tests.unit.kybern.admin.compose.converted import converted, service
+from tests.unit.kybern.admin.compose.converted import converted, service, with_values
 
 
 def pod_of(folder: Path) -> dict[str, Any]:
     """The pod of the service `a` in a folder's project."""
-    workloads = convert(load(LoadOptions([folder], name="shop"))).workloads
+    workloads = (result := convert(load(LoadOptions([folder], name="shop")))).workloads
     (pod,) = (w.document["spec"]["template"]["spec"] for w in workloads if w.document["metadata"]["name"] == "a")
-    return dict(pod)
+    return {**pod, "containers": [with_values(result, each) for each in pod["containers"]]}
 
 
 def write(folder: Path, files: dict[str, str]) -> Path:
@@ -188,14 +188,14 @@ def test_names_that_no_service_can_have_become_further_dns_names(tmp_path: Path)
 
 
 def test_the_comparison_finds_a_wrong_value_and_a_silent_drop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    write(tmp_path, {"compose.yaml": "services: {a: {image: x, environment: [A=$$(B)], cpuset: '0'}}"})
+    write(tmp_path, {"compose.yaml": "services: {a: {image: x, command: [$$(B)], cpuset: '0'}}"})
 
     def kinds(value: str) -> set[str]:
-        model = {"name": "shop", "services": {"a": {"image": "x", "environment": {"A": value}, "cpuset": "0"}}}
+        model = {"name": "shop", "services": {"a": {"image": "x", "command": [value], "cpuset": "0"}}}
         return {line.partition(":")[0] for line in compare(tmp_path, model, {}).differences}
 
     assert kinds("$(B)") == set()
     assert kinds("other") == {"value", "loader"}
-    monkeypatch.setattr(container, "escape_expansion", str)
+    monkeypatch.setattr(variables, "escape_expansion", str)
     monkeypatch.setattr(explanations, "SERVICE", {**explanations.SERVICE, "cpuset": ""})
     assert kinds("$(B)") == {"value", "dropped"}

@@ -12,7 +12,7 @@ from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.cli.util.compose_project import format_manifests
-from tests.unit.kybern.admin.compose.converted import complaints, converted, notes, service
+from tests.unit.kybern.admin.compose.converted import complaints, converted, notes, service, with_values
 
 FILES = Path(__file__).parent / "files"
 # Anchors within anchors: a few lines that stand for millions of values.
@@ -184,8 +184,8 @@ def test_other_files_are_included_and_extended_with_their_own_paths(tmp_path: Pa
     (tmp_path / "base" / "base.yaml").write_text("services: {base: {image: a, env_file: a.env, restart: always}}")
     (tmp_path / "db.yaml").write_text("services: {db: {image: db}}")
     text = "include: [db.yaml]\nservices: {web: {extends: {file: base/base.yaml, service: base}, depends_on: [db]}}"
-    web = converted(tmp_path, text).workloads[1].document
-    assert web["spec"]["template"]["spec"]["containers"][0]["env"] == [{"name": "A", "value": "1"}]
+    (web,) = (result := converted(tmp_path, text)).workloads[1].document["spec"]["template"]["spec"]["containers"]
+    assert with_values(result, web)["env"] == [{"name": "A", "value": "1"}]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -7,14 +7,15 @@ import pytest
 
 from kybern.admin.compose.convert.https.ingresses import place_of, restrictions_in
 from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
-from kybern.admin.compose.convert.service.config_objects import content_of
+from kybern.admin.compose.convert.service.config_objects import content_object, content_of
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.load.schema import SCHEMA
 from kybern.admin.compose.notes import Weight
+from kybern.formats import sha_crypt
 from tests.unit.kybern.admin.compose.converted import converted, of_kind, texts
 
-HASHED = b"ada:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ="
+UNSALTED = b"ada:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ="
 PROTECTED = {"host": "a.test", "password": "users"}
 
 
@@ -78,12 +79,31 @@ def test_a_host_from_the_command_line_has_the_restrictions_too(tmp_path):
         b"\xef\xbb\xbfada:secret\r\n",
         "ada:secret\r\n".encode("utf-16"),
         b"# we\n\nada: secret \n",
-        HASHED,
     ],
 )
 def test_users_read_alike_however_they_are_saved(tmp_path, users):
-    (secret,) = of_kind(site(tmp_path, PROTECTED, users), "Secret").values()
-    assert content_of(secret, "auth") == HASHED
+    user, _, hashed = htpasswd_of(tmp_path, users).decode().partition(":")
+    assert (user, hashed) == ("ada", sha_crypt.hashed("secret", hashed.split("$")[2]))
+
+
+def htpasswd_of(folder, users, salt="", before=b""):
+    applied = {("Secret", "https-users-users.shop"): content_object("Secret", "", {"auth": before})}
+    (secret,) = of_kind(site(folder, PROTECTED, users, ConvertOptions(applied=applied, salt=salt)), "Secret").values()
+    return content_of(secret, "auth")
+
+
+def test_a_salted_hash_stays_while_it_verifies(tmp_path):
+    first = htpasswd_of(tmp_path, b"ada:secret\nbob:secret", "one")
+    assert len({line.partition(b":")[2] for line in first.split()}) == 2
+    assert htpasswd_of(tmp_path, b"ada:secret\nbob:secret", "two") != first
+    assert htpasswd_of(tmp_path, b"ada:secret\nbob:secret", "two", first) == first
+    ada, bob = htpasswd_of(tmp_path, b"ada:secret\nbob:other", "two", first).split()
+    assert (ada in first, bob in first) == (True, False)
+
+
+def test_an_unsalted_hash_is_replaced_unless_the_user_has_written_it(tmp_path):
+    assert htpasswd_of(tmp_path, b"ada:secret", before=UNSALTED).startswith(b"ada:$6$")
+    assert htpasswd_of(tmp_path, UNSALTED) == UNSALTED
 
 
 def test_a_checkout_without_the_secret_keeps_the_users_of_the_cluster(tmp_path):

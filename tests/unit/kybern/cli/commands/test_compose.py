@@ -14,9 +14,9 @@ from kybern.cli.util.compose_project import format_notes
 
 def test_strings_that_kubectl_would_misread_are_quoted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "compose.yaml"
-    file.write_text("name: shop\nservices: {db: {image: db, environment: [ACCEPT_EULA=Y, SIZE=1e3]}}\n")
+    file.write_text("name: shop\nservices: {db: {image: db, command: [Y, '1e3']}}\n")
     assert run(["apply", "--compose", str(file), "-o", "yaml"]) == 0
-    assert {"value: 'Y'", "value: '1e3'"} <= {line.strip() for line in capsys.readouterr().out.splitlines()}
+    assert {"- 'Y'", "- '1e3'"} <= {line.strip() for line in capsys.readouterr().out.splitlines()}
 
 
 def test_manifests_have_no_service_without_its_mount_or_data(

@@ -39,6 +39,7 @@ from kybern.config.live import LiveSettings
 from kybern.errors import UserError
 from master.controllers.api.namespaces import NamespaceController
 from tests.background import background
+from tests.integration.control.older_project import assert_closed, older_project
 from tests.integration.control.served import serving
 from tests.integration.rest.serving import serve
 from tests.unit.kybern.backups.saved import DELETED, claim_and_volume, keys_of, pod_with, stored
@@ -483,3 +484,10 @@ async def test_a_newest_backup_that_is_torn_stops_the_restore_until_one_is_named
         source.destination.repository().backups = AsyncMock(return_value=backups)
         (awaited,) = (await Source.awaited(source, [claim], state, print, [SHOP])).values()
         assert awaited.backup == "torn"
+
+
+@pytest.mark.parametrize(("target", "only"), [("shop", ()), ("copy", ()), ("shop", ("deploy/db", "svc/db-published"))])
+async def test_a_compose_project_of_an_older_backup_comes_back_closed(cluster, target, only):
+    said = await cluster.restore(*older_project(), target=target, only=only)
+    assert "error" not in said
+    assert_closed(cluster.client, target)

@@ -34,6 +34,7 @@ from kybern.admin.compose.load import definitions
 from kybern.admin.compose.load.project import Project
 from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Kind, locations_of
 from kybern.admin.compose.ownership import Document
+from kybern.api.records.compose import isolation
 
 
 def stamps_of(project: Project, settings: ConvertOptions, converted: ConvertedProject) -> dict[str, Stamp]:
@@ -43,7 +44,9 @@ def stamps_of(project: Project, settings: ConvertOptions, converted: ConvertedPr
     whole = _digest([sources, settings.volume_size, repr(settings.https)])
     outputs = {name_of(each.document)[1]: _digest(each.document["spec"]) for each in converted.workloads}
     attributes = {name_of(each.document)[1]: _attributes(each.document) for each in converted.workloads}
-    return {name: Stamp(sources[name], outputs[name], whole, RULES, attributes[name]) for name in sources}
+    return {
+        name: Stamp(sources[name], outputs[name], whole, RULES, attributes[name], settings.salt) for name in sources
+    }
 
 
 def _attributes(workload: Document) -> str:
@@ -122,8 +125,6 @@ def _without_cut_off(found: dict[ObjectName, Document], converted: ConvertedProj
 
     A policy admits only pods with its label, so the first update of a database would otherwise shut out the old pods of
     its clients.
-
-    Legacy (0.5.0): it made no policies or labels for a copy with a port on 127.0.0.1.
     """
     asked = {name_of(each.document): each.document for each in converted.workloads}
     lacking = {name: _networks(asked[name]) - _networks(old) for name, old in found.items()}
@@ -134,7 +135,7 @@ def _without_cut_off(found: dict[ObjectName, Document], converted: ConvertedProj
 
 
 def _networks(workload: Document) -> set[str]:
-    return {key for key in workload["spec"]["template"]["metadata"].get("labels", ()) if key.startswith(naming.NETWORK)}
+    return isolation.networks_in(isolation.pod_labels_of(workload))
 
 
 def _contents(workload: Document) -> Any:
@@ -153,8 +154,9 @@ def _runs_as_asked(
     has_strategy = "rollingUpdate" in old["spec"].get("strategy", ()) or "update_config" in (
         definition.get("deploy") or ()
     )
+    labels, old_labels = (same_service.user_annotations(each["metadata"]) for each in (new, old))
     return (
-        same_service.user_annotations(new["metadata"]) == same_service.user_annotations(old["metadata"])
+        same_service.with_hidden_of(labels, old_labels) == old_labels
         and (not has_strategy or new["spec"].get("strategy") == old["spec"].get("strategy"))
         and (same_service.is_legacy(old) or (_listed_files(old), _copies(old)) == (_listed_files(new), _copies(new)))
         and cluster_images.annotated_digests([old]) in ({}, cluster_images.annotated_digests([new]))

@@ -98,8 +98,8 @@ class IngressClass(Object):
 
 # The class that this cluster's own proxies serve, and the label of the nodes that run one.
 OWN_CLASS = "kybern"
-# On an IngressClass: its Ingresses get the rate limits of ingress-nginx's annotations. The masters set it when they
-# create the class. A class from an earlier version lacks it, because its Ingresses have been served without limits.
+# Legacy (0.6.0): on an IngressClass, a value other than `true` switches ingress-nginx's rate limits off. Nothing writes
+# it, but one that an administrator has set is kept to.
 RATE_LIMITS = "kybern.io/nginx-rate-limits"
 OWN_CONTROLLER = "kybern.io/ingress"
 SERVING = "kybern.io/ingress"

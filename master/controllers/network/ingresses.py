@@ -23,7 +23,6 @@ from kybern.api.types.ingresses import (
     OWN_CLASS,
     OWN_CONTROLLER,
     PORT_LABELS,
-    RATE_LIMITS,
     REPORT_INTERVAL,
     SERVING,
     Ingress,
@@ -186,7 +185,7 @@ class IngressController(Controller):
         await self.client.patch(resources.NODES, node.name, {"metadata": metadata})
 
     async def _make_class(self, *, default: bool) -> None:
-        annotations = {RATE_LIMITS: "true"} | ({DEFAULT_CLASS: "true"} if default else {})
+        annotations = {DEFAULT_CLASS: "true"} if default else {}
         document = {
             "metadata": {"name": OWN_CLASS, "annotations": annotations},
             "spec": {"controller": OWN_CONTROLLER},

@@ -99,7 +99,7 @@ async def test_redirects_body_size_cors_and_https_backends(scene: Scene, tmp_pat
         permanent_redirect_code="308",
     )
     scene.ingress("a/root", "root.test/ui", app_root="/ui")
-    scene.ingress("a/small", "small.test/", proxy_body_size="1k", limit_rps="5", proxy_connect_timeout="soon")
+    scene.ingress("a/small", "small.test/", proxy_body_size="1k", limit_rate="5", proxy_connect_timeout="soon")
     scene.ingress("a/cors", "cors.test/", enable_cors="true", cors_allow_origin="https://*.a.test, http://b.test:81")
     async with scene.proxy.agent():
         await scene.proxy.settle()
@@ -127,7 +127,7 @@ async def test_redirects_body_size_cors_and_https_backends(scene: Scene, tmp_pat
             assert (answer.status, headers) == (status, [origin, "true"] if allowed else [None, None])
         await scene.proxy.event("small", "InvalidAnnotation")
         assert "connect-timeout is ignored, as it must be seconds" in scene.complaints("small")
-        assert f"ignored: {NGINX}limit-rps" in scene.complaints("small")
+        assert f"ignored: {NGINX}limit-rate" in scene.complaints("small")
         assert not any(map(scene.complaints, ("tls", "secure", "moved", "cors")))
 
 

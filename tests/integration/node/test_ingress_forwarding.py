@@ -162,6 +162,44 @@ async def test_redirect_to_https_spares_challenges_and_does_not_loop_behind_a_ba
             assert await answer(scene, STRANGER, plain, tls=True) == f"{STRANGER} https"
 
 
+async def test_a_site_with_a_certificate_redirects_before_it_asks_for_a_password(scene: Scene) -> None:
+    for name in ("secure", "exempt"):
+        scene.proxy.certificate("a", name, f"{name}.test")
+    scene.passwords("users", auth="ada:{SHA}qvTGHdzF6KLavt4PO0gs2a6pQ00=")
+    scene.ingress("a/secure", "secure.test/", tls=[{"secretName": "secure"}], auth_type="basic", auth_secret="users")
+    scene.ingress("a/second", "secure.test/open", f"secure.test{CHALLENGE_PATH}token")
+    scene.ingress("a/login", "secure.test/login", auth_url="http://$host/open")
+    scene.ingress("a/exempt", "exempt.test/", tls=[{"secretName": "exempt"}], ssl_redirect="false")
+    scene.ingress("a/waiting", "waiting.test/", tls=[{"hosts": ["waiting.test"], "secretName": "absent"}])
+    http, https = scene.proxy.ports
+    async with scene.proxy.agent():
+        await scene.proxy.settle()
+        redirected = ("secure.test/a?b", "secure.test/open", "secure.test/login")
+        assert await exchange(scene, STRANGER, *redirected) == [f"https://{url}" for url in redirected]
+        assert await answer(scene, STRANGER, f"secure.test:{http}/") == f"https://secure.test:{https}/"
+        assert await exchange(scene, STRANGER, *redirected, tls=True) == ["401", *[f"{STRANGER} https"] * 2]
+        # The last is from a balancer that ends TLS. It is not listed, so the application does not get its word.
+        served = ("shop.test/", "exempt.test/", "waiting.test/", f"secure.test{CHALLENGE_PATH}token")
+        served += ("secure.test/open|X-Forwarded-Proto: https",)
+        assert await exchange(scene, STRANGER, *served) == [f"{STRANGER} http"] * len(served)
+        assert await answer(scene, STRANGER, "secure.test/|X-Forwarded-Proto: http") == "https://secure.test/"
+
+
+async def test_a_wildcard_certificate_redirects_no_site_of_another_namespace_unasked(scene: Scene) -> None:
+    scene.proxy.certificate("b", "wide", "*.shared.test")
+    scene.ingress("b/own", "own.shared.test/", tls=[{"secretName": "wide"}])
+    scene.proxy.certificate("b", "all", "*.all.test")
+    scene.ingress("b/all", "*.all.test/", tls=[{"secretName": "all"}])
+    scene.ingress("a/plain", "plain.shared.test/")
+    scene.ingress("a/named", "named.shared.test/", tls=[{"hosts": ["named.shared.test"]}])
+    scene.ingress("a/asking", "asking.shared.test/", ssl_redirect="true")
+    async with scene.proxy.agent():
+        await scene.proxy.settle()
+        redirected = ("own.shared.test/", "any.all.test/", "named.shared.test/", "asking.shared.test/")
+        assert await exchange(scene, STRANGER, *redirected) == [f"https://{url}" for url in redirected]
+        assert await answer(scene, STRANGER, "plain.shared.test/") == f"{STRANGER} http"
+
+
 async def test_gateways_choose_the_listener_by_the_scheme_of_the_client(scene: Scene) -> None:
     configure(scene, redirect_to_https=True, forwarded_headers_from=[BALANCER], proxy_protocol_from=["127.0.7.3"])
     served = [{"backendRefs": [{"namespace": "a", "name": "web", "port": 1}]}]

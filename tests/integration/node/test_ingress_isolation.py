@@ -138,7 +138,8 @@ async def test_object_that_haproxy_refuses_is_left_out(proxy: Proxy, monkeypatch
 
 async def test_last_good_configuration_is_served_after_a_reboot_without_masters(proxy: Proxy) -> None:
     proxy.certificate("a", "cert", "shop.test")
-    proxy.ingress("a/shop", "shop.test/", tls=[{"secretName": "cert"}])
+    plain = {"nginx.ingress.kubernetes.io/ssl-redirect": "false"}
+    proxy.ingress("a/shop", "shop.test/", annotations=plain, tls=[{"secretName": "cert"}])
     async with proxy.agent():
         await proxy.settle()
     await Haproxy(proxy.folder).stop()

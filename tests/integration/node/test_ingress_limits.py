@@ -25,8 +25,8 @@ async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
         yield running
 
 
-def turn_on(scene: Scene) -> None:
-    metadata = {"name": "kybern", "annotations": {RATE_LIMITS: "true"}}
+def annotate_class(scene: Scene, value: str) -> None:
+    metadata = {"name": "kybern", "annotations": {RATE_LIMITS: value}}
     scene.proxy.client.put(resources.INGRESS_CLASSES, {"metadata": metadata, "spec": {"controller": OWN_CONTROLLER}})
 
 
@@ -34,29 +34,26 @@ async def statuses(scene: Scene, url: str, *clients: str) -> list[int]:
     return [(await scene.ask(url, X__Forwarded__For=client)).status for client in clients]
 
 
-async def test_annotations_that_were_ignored_act_only_once_the_class_says_so(scene: Scene) -> None:
+async def test_limits_of_ingress_nginx_act_without_an_annotation_of_the_class(scene: Scene) -> None:
     scene.ingress("a/old", "old.test/", "second.test/", limit_rpm="1", limit_burst_multiplier="3")
     scene.proxy.ingress("a/own", "own.test/", annotations={RATE_LIMIT: "2/1h"})
     scene.proxy.ingress("a/wrong", "wrong.test/", annotations={RATE_LIMIT: "2/25h"})
     made_up = [f"192.0.2.{number}" for number in range(4)]
     async with scene.proxy.agent():
         await scene.proxy.settle()
-        assert await statuses(scene, "old.test/", *made_up) == [200] * 4
         assert await statuses(scene, "own.test/", *made_up) == [200, 200, 429, 429]
         assert await statuses(scene, "wrong.test/", *made_up) == [200] * 4
-        await scene.proxy.event("old", "IgnoredAnnotation")
         await scene.proxy.event("wrong", "InvalidAnnotation")
-        assert f"kubectl annotate ingressclass kybern {RATE_LIMITS}=true" in scene.complaints("old")
-        turn_on(scene)
-        await scene.proxy.settle()
         assert await statuses(scene, "old.test/", *made_up) == [200, 200, 200, 429]
         assert await scene.uris("second.test/", "old.test/.well-known/acme-challenge/t", "wrong.test/") == [
             429, "/.well-known/acme-challenge/t", "/",
         ]  # fmt: skip
+        annotate_class(scene, "false")
+        await scene.proxy.settle()
+        assert await statuses(scene, "old.test/", *made_up) == [200] * 4
 
 
 async def test_limits_go_by_the_client_behind_a_balancer(scene: Scene) -> None:
-    turn_on(scene)
     scene.proxy.live.set(new_cluster(ingress=ClusterIngress(forwarded_headers_from=["127.0.0.1"])))
     arrived, release = asyncio.Event(), asyncio.Event()
 
@@ -109,7 +106,6 @@ async def test_an_authentication_servers_redirect_reaches_the_client_on_request(
 
 
 async def test_a_refused_client_is_told_when_to_come_back(scene: Scene) -> None:
-    turn_on(scene)
     scene.proxy.ingress("a/own", "own.test/", annotations={RATE_LIMIT: "1/90500ms"})
     scene.ingress("a/both", "both.test/", limit_rps="100", limit_rpm="1", limit_burst_multiplier="1")
     async with scene.proxy.agent():

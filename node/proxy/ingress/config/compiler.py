@@ -19,10 +19,9 @@ from kybern.key import Key
 from node.proxy.ingress.backends import holding
 from node.proxy.ingress.backends.reach import Reach
 from node.proxy.ingress.backends.services import Services, section
-from node.proxy.ingress.config import access_log, acme, requests
+from node.proxy.ingress.config import access_log, acme, redirects, requests
 from node.proxy.ingress.config.annotations import error_pages, regexes
 from node.proxy.ingress.config.annotations.auth import Authentication, Surroundings
-from node.proxy.ingress.config.annotations.directives import SECURED
 from node.proxy.ingress.config.annotations.limits import LimitTables
 from node.proxy.ingress.config.certificates import compile_certificates
 from node.proxy.ingress.config.forwarding import Forwarding
@@ -82,7 +81,7 @@ def compile_ingresses(
         user: the uid and gid of the workers; None unless root starts HAProxy.
         passwords: the data of the Secrets for basic authentication.
         cluster: the settings: those below `ingress`, and the DNS server and domain for authentication servers.
-        classes: the IngressClasses by name, which say whether the rate limits of ingress-nginx apply.
+        classes: the IngressClasses by name, which may switch the rate limits of ingress-nginx off.
     """
     problems, cluster, table = Problems(), cluster or Cluster(), gateways or RoutingTable()
     budget, automatic = Budget(problems), automatic or AcmeTable()
@@ -108,13 +107,16 @@ def compile_ingresses(
     acme.report_named(automatic, ingresses, table, ownership=ownership, certified=certified, problems=problems)
     acme.report_wildcards(automatic, ingresses, table, cluster.acme, ownership, certified, problems)
     challenges, challenged = acme.challenge_rules(automatic, ownership.admitted, folder)
+    secured = redirects.secured_hosts(certified, issued, servers)
     rules = [
         *([_NO_LINK_LOCAL] if ipv6 and not cluster.pod_cidr_v6 else ()),
         *forwarding.of_connection(),
         *(access_log.FRONTEND_LINES if logs.in_use else ()),
         *auth.frontend_lines(services.reach),
+        *([redirects.NOTE_BALANCER] if secured else ()),
         *requests.checks(forwarding, keep_odd_headers=lines.odd_headers),
         *challenges,
+        *redirects.frontend_lines(folder, ports, has_certificates=bool(secured)),
         *_Rules(folder, maps, ownership).lines(lines),
     ]
     backends = [
@@ -136,7 +138,7 @@ def compile_ingresses(
         "suffixes.map": _lines(f"{host[1:]} {host}" for host in deep),
         "owners.map": _map({name: namespace for name, namespace in (maps.owners | lines.owners).items() if namespace}),
         "servers.list": _lines(sorted(f"{host}/{name}" for host, names in servers.items() for name in names)),
-        SECURED: _lines(sorted({*certified, *issued})),
+        redirects.SECURED: _lines(secured),
         "certificates.list": _lines(f"{folder}/{line}" for line in ("default.pem", *listed)),
     }
     texts |= maps.lists | maps.guards.files() | scripts | challenged | auth.files | forwarding.files | tables.files

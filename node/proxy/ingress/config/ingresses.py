@@ -122,9 +122,9 @@ class Ingresses:
         source, spec, times = Source("Ingress", ingress.key), ingress.spec, ClaimTimes.of(ingress)
         owners, self._uids[source] = frozenset({ingress.namespace}), ingress.uid
         own = own_class(ingress, self._classes)
-        unlimited_by = own.name if own is not None and own.metadata.annotations.get(RATE_LIMITS) != "true" else ""
+        with_limits = own is None or own.metadata.annotations.get(RATE_LIMITS, "true") == "true"
         policy = self._policies[source] = Policy(
-            ingress, self._folder, self._problems, self._tables, redirect=self._redirect, unlimited_by=unlimited_by
+            ingress, self._folder, self._problems, self._tables, redirect=self._redirect, with_limits=with_limits
         )
         if policy.nginx.canary:
             return
@@ -383,7 +383,8 @@ class Ingresses:
                 text = f"endpoints of Service {service_ref.name} get no requests"
                 why = "a NetworkPolicy keeps the namespace's pods from them, or they are an Ingress proxy"
                 self._problems.add(source, reasons.UNSUPPORTED_BACKEND, f"{text}: {why}")
-        return self._named(source, lines if CLOSED in lines else [*lines, *shaping, *servers], copies, guarded=guarded)
+        body = lines if CLOSED in lines else [*lines, *shaping, *(servers or [error_pages.UNAVAILABLE])]
+        return self._named(source, body, copies, guarded=guarded)
 
     def _named(self, source: Source, body: list[str], copies: Copies, *, guarded: bool) -> str:
         """HAProxy counts requests by backend, so each Ingress gets its own copy.
@@ -391,7 +392,7 @@ class Ingresses:
         Those for whose copies there is no room share a backend, and are served without being counted.
         """
         namespace, maps = source.key.namespace, self._maps
-        body = [*self._logs.backend_lines(source), *(body or [error_pages.UNAVAILABLE])]
+        body = [*self._logs.backend_lines(source), *body]
         shared = f"{_GUARDED if guarded else 'service-'}{digest(repr((namespace, body)))}"
         name, note = f"{shared}{COPY}{digest(source.key.name)}", sites.note(source, self._uids[source])
         if name in maps.backends:

@@ -5,31 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from kybern.api.types.acme import CHALLENGE_PATH
 from node.proxy.ingress.config.annotations import regexes
 from node.proxy.ingress.config.annotations.nginx import Cookie, Cors, NginxOptions, Rewrite
 from node.proxy.ingress.config.annotations.text import digest, literal
-from node.proxy.ingress.config.forwarding import SECURE
-
-# The file with the hosts that have a certificate.
-SECURED = "secured.list"
-TO_HTTPS = "http-request redirect code 308 location https://%[var(txn.host)]%[pathq]"
-IS_CHALLENGE = f"{{ path_reg '^{re.escape(CHALLENGE_PATH)}[A-Za-z0-9_-]+$' }}"
-# What the cluster's redirect applies to. It leaves out the challenges of other ACME clients, and the proxy's own
-# requests for authentication, which follow no redirect.
-REDIRECTABLE = f"{{ var(txn.host) -m found }} !{IS_CHALLENGE} !{{ req.fhdr(x-kybern-auth) -m found }}"
 
 
-def before_auth(options: NginxOptions, folder: str, *, redirect: bool) -> Iterator[str]:
+def before_auth(options: NginxOptions) -> Iterator[str]:
     """What is answered without authentication, as by nginx: redirects, and browsers' preflight requests."""
-    to_https = f"{TO_HTTPS} if !{SECURE}"
-    if options.force_ssl_redirect:
-        yield to_https
-    elif redirect and options.ssl_redirect is not False:
-        yield f"{to_https} {REDIRECTABLE}"
-    elif options.ssl_redirect:
-        yield f"{to_https} {{ var(txn.host) -m str -f {folder}/{SECURED} }}"
-        yield f"{to_https} {{ var(txn.host),regsub(^[^.]+,*) -m str -f {folder}/{SECURED} }}"
     if options.app_root:
         yield f"http-request redirect code 302 location {options.app_root} if {{ path / }}"
     if options.redirect is not None:

@@ -50,8 +50,7 @@ _DISPENSABLE = (
     "auth-cache-key", "auth-cache-duration", "auth-keepalive", "auth-keepalive-requests", "auth-keepalive-timeout",
     "auth-keepalive-share-vars", "auth-always-set-cookie", "auth-request-redirect",
 )  # fmt: skip
-# They act only if the Ingress's class says so.
-LIMITS = frozenset(NGINX + name for name in ("limit-rps", "limit-rpm", "limit-connections"))
+_LIMITS = frozenset(NGINX + name for name in ("limit-rps", "limit-rpm", "limit-connections"))
 _DEFAULT_BURST_MULTIPLIER = 5
 _MAX_REQUESTS = 10**9
 _CORS_HEADERS = (
@@ -133,7 +132,7 @@ class NginxOptions:
 
     regex: bool = False
     rewrite: Rewrite | None = None
-    # None leaves it to the cluster's setting.
+    # None leaves it to the host's certificate and the cluster's setting.
     ssl_redirect: bool | None = None
     force_ssl_redirect: bool = False
     redirect: tuple[int, str] | None = None
@@ -208,8 +207,8 @@ class _Reader:
         return tuple(text.replace(",", " ").split())
 
 
-def parse(annotations: Mapping[str, str], namespace: str, *, with_limits: bool = False) -> NginxOptions:
-    """Read the annotations of an Ingress. Those in `LIMITS` are left unread unless `with_limits` is set."""
+def parse(annotations: Mapping[str, str], namespace: str, *, with_limits: bool = True) -> NginxOptions:
+    """Read the annotations of an Ingress. Without `with_limits`, the rate limits of ingress-nginx are left unread."""
     reader = _Reader(annotations)
     options = reader.options
     options.limits = _limits(reader, of_nginx=with_limits)
@@ -235,7 +234,7 @@ def parse(annotations: Mapping[str, str], namespace: str, *, with_limits: bool =
 def _limits(reader: _Reader, *, of_nginx: bool) -> Limits | None:
     """Nginx allows a burst of some seconds' or minutes' requests, so that is the length of a window."""
     own, rates, connections = _own_rate(reader), [], 0
-    if of_nginx and any(key in LIMITS for key in reader.annotations):
+    if of_nginx and any(key in _LIMITS for key in reader.annotations):
         multiplier = int(
             reader.text("limit-burst-multiplier", "[1-9][0-9]{0,2}", "1 to 999") or _DEFAULT_BURST_MULTIPLIER
         )

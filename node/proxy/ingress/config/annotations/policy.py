@@ -7,10 +7,10 @@ from collections.abc import Iterable, Iterator
 from kybern import reasons
 from kybern.api.records.ingress import ingress_annotations
 from kybern.api.records.ingress.ingress_annotations import PASSWORD_EXCEPT
-from kybern.api.types.ingresses import IGNORED, RATE_LIMITS, BackendPort, Ingress
-from kybern.formatting import argument, command_line
+from kybern.api.types.ingresses import IGNORED, BackendPort, Ingress
 from kybern.key import Key
 from node.proxy.ingress.backends.services import Services
+from node.proxy.ingress.config import redirects
 from node.proxy.ingress.config.annotations import directives, nginx, responses
 from node.proxy.ingress.config.annotations.auth import Authentication
 from node.proxy.ingress.config.annotations.error_pages import SitePage
@@ -41,19 +41,19 @@ class Policy:
         tables: LimitTables,
         *,
         redirect: bool,
-        unlimited_by: str,
+        with_limits: bool,
     ) -> None:
-        """`unlimited_by` names the Ingress's class if that does not turn on the rate limits of ingress-nginx."""
+        """`with_limits` says whether the rate limits of ingress-nginx apply."""
         self._tables = tables
-        self._unlimited_by = unlimited_by
         self._redirect = redirect
         self._source = Source("Ingress", ingress.key)
         self._hosts = {rule.host.lower().rstrip(".") for rule in ingress.spec.rules} or {""}
+        self._by_wildcard = bool(ingress.spec.tls) or any(host[:1] in ("", "*") for host in self._hosts)
         self._folder = folder
         self._problems = problems
         self._admission: list[str] | None = None
         annotations = ingress.metadata.annotations
-        self.nginx = nginx.parse(annotations, ingress.namespace, with_limits=not unlimited_by)
+        self.nginx = nginx.parse(annotations, ingress.namespace, with_limits=with_limits)
         self._common = ingress_annotations.options_of(
             {k: v for k, v in annotations.items() if k not in self.nginx.read}
         )
@@ -91,13 +91,7 @@ class Policy:
             texts = (f"the annotation {key} is ignored, as {why}" for key, why in self.nginx.invalid.items())
             self._problems.add(self._source, reasons.INVALID_ANNOTATION, "; ".join(texts))
         if ignored := sorted([*self._common.ignored, *self.nginx.dispensed]):
-            text = f"these annotations are ignored: {_abridged(ignored)}"
-            if self._unlimited_by and not nginx.LIMITS.isdisjoint(ignored):
-                command = command_line(
-                    "kubectl", "annotate", "ingressclass", argument(self._unlimited_by), f"{RATE_LIMITS}=true"
-                )
-                text = f"rate limits are off until an administrator runs `{command}`, and {text}"
-            self._problems.add(self._source, IGNORED, text)
+            self._problems.add(self._source, IGNORED, f"these annotations are ignored: {_abridged(ignored)}")
 
     def admission(self, services: Services, auth: Authentication) -> list[str]:
         """The lines that decide whether a request gets to a backend."""
@@ -116,7 +110,8 @@ class Policy:
                 yield f"http-request deny {word} {self._client_in(networks)}"
         if common.https_only:
             yield f"http-request deny unless {SECURE}"
-        yield from directives.before_auth(self.nginx, self._folder, redirect=self._redirect)
+        yield from redirects.backend_lines(self.nginx, everywhere=self._redirect, by_wildcard=self._by_wildcard)
+        yield from directives.before_auth(self.nginx)
         if self.nginx.limits is not None:
             yield from self._tables.lines(self._source, self.nginx.limits)
         if self.nginx.basic_auth is not None:

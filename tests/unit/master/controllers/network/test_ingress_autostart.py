@@ -59,7 +59,6 @@ class Scene(World):
 
     def own_class(self) -> str:
         stored = self.client.read(resources.INGRESS_CLASSES, "kybern")
-        assert stored is None or stored["metadata"]["annotations"]["kybern.io/nginx-rate-limits"] == "true"
         return "none" if stored is None else (stored["metadata"].get("annotations") or {}).get(DEFAULT_CLASS, "false")
 
     def complaints(self) -> str:

@@ -34,7 +34,7 @@ def test_hosts_and_paths_are_entries_of_maps_and_the_older_ingress_wins() -> Non
         ingress("all", ("", [path("/health", "api")])),
     )
     backends = re.findall(
-        r"backend (\S+)\n  # site Ingress default (\w+) .*\n  server service (\S+)", files.texts["haproxy.cfg"]
+        r"backend (\S+)\n  # site Ingress default (\w+) .*\n.*\n  server service (\S+)", files.texts["haproxy.cfg"]
     )
     named = {(site, address): name for name, site, address in backends}
     assert len(named) == 3
@@ -58,10 +58,8 @@ def test_unresolvable_backend_is_unavailable() -> None:
     paths = [path("/a", "gone"), path("/b", "headless", name="none"), path("/c", number=81)]
     files = compiled(ingress("broken", ("a.example", paths)))
     (name,) = {line.split()[1] for line in files.texts["prefix.map"].splitlines()}
-    assert (
-        f"backend {name}\n  # site Ingress default broken uid=\n  http-request deny deny_status 503"
-        in files.texts["haproxy.cfg"]
-    )
+    body = files.texts["haproxy.cfg"].partition(f"backend {name}\n")[2]
+    assert re.match(r"  # site Ingress default broken uid=\n.*\n  http-request deny deny_status 503", body)
 
 
 def test_certificates_are_listed_with_their_hosts() -> None:

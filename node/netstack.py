@@ -187,7 +187,8 @@ class NetworkStack:
         def reserved() -> Reserved:
             hosts = reserved_of(settings, shared.nodes.all(), shared.slices_of(API_SERVICE), self._addresses.current)
             servers = ((parse_any(server.host), server.port) for server in self._dns.upstreams.current())
-            return replace(hosts, name_servers=frozenset((host, port) for host, port in servers if host is not None))
+            name_servers = frozenset((host, port) for host, port in servers if host is not None)
+            return replace(hosts, name_servers=name_servers, has_cloud=bool(self._live.current.cloud_provider))
 
         return Proxier(
             settings.node, shared, backend, flows, clock, self.pods, ipv6, reserved=reserved, problems=self._problems
@@ -206,13 +207,13 @@ class NetworkStack:
         except OSError as error:
             log.warning("old UDP flows to the cluster DNS cannot be cleared: %s", error)
 
-    async def _follow_pools(self) -> None:
+    async def _follow_settings(self) -> None:
         current = self._live.current
         while True:
             if self.settings.set_pools(current):
-                for proxier in self.proxiers:
-                    proxier.hosts_changed()
                 self._announcer.pool_changed()
+            for proxier in self.proxiers:
+                proxier.hosts_changed()
             current = await self._live.changed(current)
 
     def set_claim(self, *, held: bool, displaced: bool) -> None:
@@ -421,7 +422,7 @@ class NetworkStack:
             "cluster DNS and relays": self.sockets.run,
             "network policies": self.policies.run,
             "old flows of DNS": self._clear_dns_flows,
-            "address pools": self._follow_pools,
+            "network settings": self._follow_settings,
             "ingress": self._ingress.run,
         }
         if self._sources is not None:

@@ -8,7 +8,8 @@ A packet's way through the `nat` table (all but the first two are KYB-chains):
 
 The first level picks a block of 256 addresses (or 64 ports), so that a packet passes at most some hundreds of rules
 however many services there are; and a change rewrites one block, not one list of all services. SVC-x picks one of the
-cluster's endpoints and translates the address in the same rule; SVL-x one of this node's.
+cluster's endpoints and translates the address in the same rule; SVL-x one of this node's. With source ranges, SRC-x
+comes before EXT-x.
 """
 
 from __future__ import annotations
@@ -39,7 +40,6 @@ DROP = "-j DROP"
 # NodePorts are not served on loopback addresses (see node.network.linux.sysctl).
 NOT_LOOPBACK = "! -d 127.0.0.0/8"
 
-_ANY_SOURCE = IPv4Network("0.0.0.0/0")
 _PORTS_PER_BLOCK = 64
 # What xt_statistic counts in.
 _CERTAIN = 1 << 31
@@ -121,25 +121,26 @@ def _compile_external(
     services: Network,
 ) -> None:
     # Clients outside are refused when there is no endpoint at all; when there is none on this node they are dropped,
-    # as health checks of load balancers expect.
-    refusal = DROP if route.endpoints and not route.external else REJECT
-    target = ""
+    # as health checks of load balancers expect. So are those outside of the source ranges.
+    refusal = DROP if route.endpoints else REJECT
+    addresses = dict.fromkeys((*route.external_ips, *route.ingress_ips))
     if route.endpoints:
         chain = Chain(NAT, chain_name("EXT", route.service, route.port, route.protocol))
         chains[chain] = tuple(_from_outside(route, pods))
-        target = f"-j {chain.name}"
-    for address in dict.fromkeys((*route.external_ips, *route.ingress_ips)):
-        sources = route.sources if address not in route.external_ips else None
-        if target:
-            _dispatch(route, address, target, entries, services, sources)
-        if not route.external:
-            entries.add(_refuse(route, address, refusal))
-        elif sources is not None:
-            entries.add(_refuse(route, address, DROP))
-    if route.node_port:
-        if target:
+        target = everybody = f"-j {chain.name}"
+        if route.sources is not None:
+            chain = Chain(NAT, chain_name("SRC", route.service, route.port, route.protocol))
+            chains[chain] = tuple(f"-s {n} {everybody}" if n.prefixlen else everybody for n in route.sources)
+            target = f"-j {chain.name}"
+        for address in addresses:
+            _dispatch(route, address, target, entries, services)
+        if route.node_port:
             _dispatch_node_port(route, target, entries)
-        if not route.external:
+            for network in route.balancers:
+                _dispatch_node_port(route, everybody, entries, f"-s {network} ")
+    if not route.external or route.sources is not None:
+        entries.update(_refuse(route, address, refusal) for address in addresses)
+        if route.node_port:
             rule = f"{NOT_LOOPBACK} {_match(route, route.node_port, '-m addrtype --dst-type LOCAL ')} {refusal}"
             entries.add(Entry(REFUSED, rule))
 
@@ -158,32 +159,21 @@ def _from_outside(route: PortRoute, pods: Network) -> Iterable[str]:
         yield f"-j {_local_chain(route).name}"
 
 
-def _dispatch(
-    route: PortRoute,
-    address: Address,
-    jump: str,
-    entries: set[Entry],
-    services: Network,
-    sources: Sequence[Network] | None = None,
-) -> None:
-    if sources is not None and not sources:
-        return
+def _dispatch(route: PortRoute, address: Address, jump: str, entries: set[Entry], services: Network) -> None:
     block = IPv4Network((int(address) & ~0xFF, 24))
     chain = Chain(NAT, f"KYB-IP-{block.network_address}")
     parent = CLUSTER_IPS if address in services else EXTERNAL_IPS
     entries.add(Entry(parent, f"-d {block} -j {chain.name}"))
-    for source in (_ANY_SOURCE,) if sources is None else sources:
-        limit = f"-s {source} " if source.prefixlen else ""
-        entries.add(Entry(chain, f"{limit}-d {address}/32 {_match(route, route.port)} {jump}"))
+    entries.add(Entry(chain, f"-d {address}/32 {_match(route, route.port)} {jump}"))
 
 
-def _dispatch_node_port(route: PortRoute, jump: str, entries: set[Entry]) -> None:
+def _dispatch_node_port(route: PortRoute, jump: str, entries: set[Entry], source: str = "") -> None:
     first = route.node_port // _PORTS_PER_BLOCK * _PORTS_PER_BLOCK
     last = first + _PORTS_PER_BLOCK - 1
     chain = Chain(NAT, f"KYB-NP-{first}")
     protocol = route.protocol
     entries.add(Entry(NODE_PORTS, f"-p {protocol} -m {protocol} --dport {first}:{last} -j {chain.name}"))
-    entries.add(Entry(chain, f"{_match(route, route.node_port)} {jump}"))
+    entries.add(Entry(chain, f"{source}{_match(route, route.node_port)} {jump}"))
 
 
 def _refuse(route: PortRoute, address: Address, verdict: str) -> Entry:

@@ -65,7 +65,7 @@ class PortRoute:
     protocol: str
     port: int
     cluster_ips: tuple[Address, ...]
-    # externalIPs, and the load balancer's addresses, which only `sources` may use (None: everyone).
+    # externalIPs, and the load balancer's addresses. Only `sources` may use these and the node port (None: everyone).
     external_ips: tuple[Address, ...]
     ingress_ips: tuple[Address, ...]
     sources: tuple[Network, ...] | None
@@ -83,6 +83,8 @@ class PortRoute:
     here: tuple[Target, ...] = ()
     # Endpoints that end and still serve: new clients get others, flows that they have stay with them.
     terminating: tuple[Target, ...] = ()
+    # Who may use the node port besides `sources`: a load balancer outside of the cluster.
+    balancers: tuple[Network, ...] = ()
 
     @property
     def internal(self) -> tuple[Target, ...]:
@@ -111,7 +113,7 @@ class PortRoute:
 
 
 def entries_of(routes: Iterable[PortRoute]) -> int:
-    """The size of routes in the packet filter: for each port, its addresses times its endpoints and source ranges."""
+    """The size of routes in the packet filter: for each port, its addresses times its endpoints, and its ranges."""
     total = 0
     for route in routes:
         addresses = len(route.cluster_ips) + len(route.external_ips) + len(route.ingress_ips)
@@ -119,7 +121,7 @@ def entries_of(routes: Iterable[PortRoute]) -> int:
             addresses += 1
         endpoints = max(1, len(route.endpoints), len(route.local))
         total += (addresses + (_AFFINITY_ENTRIES if route.affinity else 0)) * endpoints
-        total += len(route.ingress_ips) * len(route.sources or ())
+        total += len(route.sources or ()) + len(route.balancers)
     return total
 
 
@@ -160,10 +162,11 @@ def resolve(
     if any(port.node_port for port in spec.ports):
         width += 1
     room = limit // max(1, len(spec.ports))
-    max_endpoints = (room - len(outside.ingress) * len(outside.sources or ())) // (width + outside.size)
+    max_endpoints = (room - len(outside.sources or ())) // (width + outside.size)
     excess = f"it exceeds the limit of {MAX_SERVICE_ENTRIES:,} entries on a node, or what its namespace has left"
     if max_endpoints < 1:
-        outside, max_endpoints = _ExternalAddresses(), room // width
+        # Without its ranges, a node port would be open to everybody.
+        outside, max_endpoints = _ExternalAddresses(sources=() if service.source_ranges else None), room // width
         problems.append(f"{'its external addresses are' if max_endpoints else 'it is'} not served: {excess}")
         if not max_endpoints:
             return ()

@@ -21,7 +21,7 @@ from typing import Any
 from typing_extensions import override
 
 from kybern.key import Key
-from node.network.ipam import Address, collapsed
+from node.network.ipam import Address, Network, collapsed
 from node.network.linux.links import BRIDGE
 from node.network.linux.nft import NOTHING, Element, Rules, RulesetFragment, Table
 from node.network.linux.nft_ipv6 import in_ipv6
@@ -141,12 +141,12 @@ def compile_routes(routes: Sequence[PortRoute], settings: NetworkSettings) -> Ru
         for address in route.cluster_ips:
             _compile_internal(route, _by_address(route, address), output)
         for address in dict.fromkeys((*route.external_ips, *route.ingress_ips)):
-            limited = address not in route.external_ips and route.sources is not None
-            _compile_external(route, _by_address(route, address), settings, output, limited=limited)
+            _compile_external(route, _by_address(route, address), settings, output, route.sources)
         if route.node_port:
             key = f"{route.protocol} . {route.node_port}"
             frontend = _Frontend(key, "node-ports", "refused-ports", "port-endpoints", "port-local-endpoints", _BY_PORT)
-            _compile_external(route, frontend, settings, output, limited=False)
+            sources = None if route.sources is None else (*route.sources, *route.balancers)
+            _compile_external(route, frontend, settings, output, sources)
     return RulesetFragment(output.sets, output.chains, frozenset(output.elements))
 
 
@@ -174,11 +174,11 @@ def _compile_internal(route: PortRoute, frontend: _Frontend, output: _Output) ->
 
 
 def _compile_external(
-    route: PortRoute, frontend: _Frontend, settings: NetworkSettings, output: _Output, *, limited: bool
+    route: PortRoute, frontend: _Frontend, settings: NetworkSettings, output: _Output, sources: Sequence[Network] | None
 ) -> None:
     if not route.external:
         output.elements.add(Element(frontend.refused, frontend.key, "drop" if route.endpoints else _REFUSE))
-    elif limited:
+    elif sources is not None:
         # Clients outside the source ranges.
         output.elements.add(Element(frontend.refused, frontend.key, "drop"))
     if not route.endpoints:
@@ -194,9 +194,9 @@ def _compile_external(
         ]
     else:
         rules = [f"{_MARK} goto {everywhere}"]
-    if limited:
-        sources = ", ".join(map(str, collapsed(route.sources or ())))
-        rules = [f"ip saddr {{ {sources} }} {rule}" for rule in rules] if sources else []
+    if sources is not None:
+        listed = ", ".join(map(str, collapsed(sources)))
+        rules = [f"ip saddr {{ {listed} }} {rule}" for rule in rules] if listed else []
     if rules:
         chain = _name("from-outside", *rules)
         output.chains[chain] = tuple(rules)

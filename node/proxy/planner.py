@@ -14,6 +14,7 @@ from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.key import Key
 from node.network.ipam import Address
 from node.network.local_pods import PlacedPod
+from node.proxy.balancers import balancer_sources
 from node.proxy.host_ports import host_ports_of
 from node.proxy.model import MAX_SERVICE_ENTRIES, PortRoute, Target, entries_of, resolve
 from node.proxy.reserved import Reserved, restrict_host_port, restrict_service
@@ -144,6 +145,9 @@ class Planner:
         )
         if problems and limit < MAX_SERVICE_ENTRIES:
             self.starved.add(key)
+        if source.service.source_ranges:
+            balancers = balancer_sources(source.service, self._reserved, 4 if self._ipv6 is None else 6)
+            routes = tuple(replace(route, balancers=balancers) for route in routes)
         self._entries[key] = entries_of(routes)
         self._namespace_entries[key.namespace] += self._entries[key]
         return tuple(restrict_service(route, self._reserved, problems) for route in routes)

@@ -39,6 +39,8 @@ class Reserved:
     local_ports: frozenset[int] = frozenset()
     # Those that the cluster DNS forwards to.
     name_servers: frozenset[tuple[Address, int]] = frozenset()
+    # Whether a cloud may make load balancers.
+    has_cloud: bool = False
 
     def is_host(self, address: Address) -> bool:
         """Whether a node or a master has the address."""

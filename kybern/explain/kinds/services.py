@@ -71,9 +71,10 @@ def explain_backend(world: ClusterState, service: Service, ports: Sequence[Servi
         cause = f"The Service's load balancer does not serve all of its ports: {sentence(refused.message)}."
         step = Next("See which ports are in use", "kubectl get services -A")
         return broken(about, "has a port that is not served outside", Finding(reasons.PORT_NOT_SERVED, cause, step))
-    if len(ready) == 1:
-        return fine(about, "1 ready pod answers behind it")
-    return fine(about, f"{len(ready)} ready pods answer behind it")
+    says = "1 ready pod answers behind it" if len(ready) == 1 else f"{len(ready)} ready pods answer behind it"
+    if ranges := service.source_ranges:
+        says += f"; its outside addresses and node ports admit only {several([argument(each) for each in ranges])}"
+    return fine(about, says)
 
 
 def selector_text(service: Service) -> str:

@@ -141,19 +141,34 @@ def test_external_addresses_and_those_of_a_load_balancer(services: Services, net
         node_port=30082,
         externalIPs=["198.51.100.1"],
         ingress=[{"ip": "198.51.100.2"}],
-        loadBalancerSourceRanges=["192.0.2.0/24"],
     )
     network.outside.run("ip", "route", "replace", "198.51.100.0/24", "via", n1.address)
-    reach(network.outside, "198.51.100.1")
-    assert set(answers(lambda: network.outside.ask("198.51.100.1", 80), 30)) == {"a", "c"}
-    # The load balancer's address is open to another range alone, and silently closed to the rest.
+    for address in ("198.51.100.1", "198.51.100.2"):
+        assert set(answers(partial(network.outside.ask, address, 80), 30)) == {"a", "c"}
+
+
+@pytest.mark.parametrize("policy", ["Cluster", "Local"])
+def test_source_ranges_cover_every_way_from_outside(services: Services, network: Lab, policy: str) -> None:
+    n1, visitor = network.nodes[0], network.outside
+    put = partial(
+        services.put, "web", WEB, ["a"], type="LoadBalancer", node_port=30082, externalIPs=["198.51.100.1"],
+        externalTrafficPolicy=policy,
+    )  # fmt: skip
+    visitor.run("ip", "route", "replace", "198.51.100.0/24", "via", n1.address)
+    ways = (("198.51.100.1", 80), ("198.51.100.2", 80), (n1.address, 30082))
+    put(ingress=[{"ip": "198.51.100.2"}], loadBalancerSourceRanges=["192.0.2.0/24"])
+    for address, port in ways:
+        for udp in (False, True):
+            with pytest.raises(TimeoutError):
+                visitor.ask(address, port, udp=udp, timeout=0.3)
+    assert network.pods["client"][0].ask(WEB, 80).startswith("a ")
+    put(ingress=[{"ip": "198.51.100.2"}], loadBalancerSourceRanges=["192.0.2.0/24", f"{OUTSIDE}/32"])
+    assert [visitor.ask(*way) for way in ways] == [f"a {OUTSIDE}"] * len(ways)
+    # A balancer outside of the cluster comes from the machines' private network, and only to the node port.
+    put(ingress=[{"hostname": "balancer.example"}], loadBalancerSourceRanges=["192.0.2.0/24"])
+    assert visitor.ask(n1.address, 30082) == f"a {OUTSIDE}"
     with pytest.raises(TimeoutError):
-        network.outside.ask("198.51.100.2", 80, timeout=0.5)
-    network.outside.run("ip", "addr", "add", "192.0.2.7/32", "dev", "lo")
-    n1.ns.run("ip", "route", "replace", "192.0.2.7/32", "via", OUTSIDE)
-    network.nodes[1].ns.run("ip", "route", "replace", "192.0.2.7/32", "via", OUTSIDE)
-    network.outside.run("ip", "route", "replace", "198.51.100.2/32", "via", n1.address, "src", "192.0.2.7")
-    assert network.outside.ask("198.51.100.2", 80).split()[0] in "ac"
+        visitor.ask("198.51.100.1", 80, timeout=0.3)
 
 
 def test_session_affinity_keeps_clients_on_their_endpoint(services: Services, network: Lab) -> None:

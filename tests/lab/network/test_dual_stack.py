@@ -112,6 +112,28 @@ def test_host_ports_are_served_on_both_families(network: Lab) -> None:
             ask(network.outside, address, port)
 
 
+def test_source_ranges_cover_a_node_port_on_ipv6(network: Lab) -> None:
+    n1 = network.nodes[0]
+    for host, address in ((n1.ns, "fd00:79::1"), (network.outside, "fd00:79::100")):
+        host.run("ip", "address", "add", f"{address}/64", "dev", "eth0", "nodad")
+    _, own = network.pod("a", n1)
+    network.put("endpointslices", {**slice_document([endpoint(second(own), "n1")]), "addressType": "IPv6"})
+
+    def admit(*ranges: str) -> None:
+        ports = [{"name": "http", "port": 80, "nodePort": 30080}]
+        spec: dict[str, Any] = {"type": "LoadBalancer", "ports": ports, "loadBalancerSourceRanges": ranges}
+        network.put("services", service_document("web", WEB, **spec))
+        network.in_force()
+
+    admit("fd00:79::100/128")
+    assert retry(partial(ask, network.outside, "fd00:79::1", 30080), 60) == "a fd00:79::100"
+    for others in ("fd00:80::/64", "0.0.0.0/0"):
+        admit(others)
+        with pytest.raises(TimeoutError):
+            network.outside.ask("fd00:79::1", 30080, timeout=0.5)
+    network.remove("services", "web", "default")
+
+
 def test_a_load_balancers_ipv6_address_moves_to_a_healthy_node(network: Lab) -> None:
     for number, host in enumerate((*(node.ns for node in network.nodes), network.outside), start=1):
         host.run("ip", "address", "add", f"fd00:78::{number}/64", "dev", "eth0", "nodad")

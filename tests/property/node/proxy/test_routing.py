@@ -132,7 +132,7 @@ def expected(
         return (local if spec["internalTrafficPolicy"] == "Local" else cluster) or "REJECT"
     inside = client.source in SETTINGS.pods or client.source in LOCAL
     listed = spec.get("loadBalancerSourceRanges", [])
-    if door == "ingress" and listed and not any(client.source in IPv4Network(r) for r in listed if ":" not in r):
+    if listed and not any(client.source in IPv4Network(r) for r in listed if ":" not in r):
         # Closed by a DROP, unless nobody serves at all.
         return "DROP" if cluster else "REJECT"
     if spec["externalTrafficPolicy"] == "Local" and not inside:

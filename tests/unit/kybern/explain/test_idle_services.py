@@ -67,3 +67,12 @@ async def test_a_site_names_the_workload_that_is_scaled_to_0():
     assert explanation.state == "Broken"
     assert explanation.finding.cause == "Service web has no pods, because Deployment web is scaled to 0."
     assert explanation.finding.next.command == "kubectl -n default scale deployment/web --replicas=1"
+
+
+async def test_why_names_the_source_ranges_that_keep_other_clients_out():
+    cluster = cluster_with()
+    spec = {"type": "LoadBalancer", "selector": LABELS, "loadBalancerSourceRanges": ["192.0.2.0/24", "fd00::/8"]}
+    cluster.add(make("Service", spec, status={"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}))
+    ready = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+    cluster.add(make("Pod", {"containers": [{"name": "c"}]}, status=ready, labels=LABELS))
+    assert "node ports admit only 192.0.2.0/24 and fd00::/8" in (await cluster.why("service", "web")).chain[0].says

@@ -225,3 +225,35 @@ def test_a_repair_compares_at_once_and_lasting_failure_is_reported():
             assert not world.proxier.loop.problem
 
     run_virtual(main())
+
+
+@pytest.mark.parametrize(
+    ("entry", "has_cloud", "admitted"),
+    [
+        ({"ip": OWN}, True, []),
+        ({"ip": "192.168.7.241"}, True, []),
+        ({"ip": "203.0.113.9"}, False, []),
+        ({"ip": "203.0.113.9"}, True, ["10.1.2.3", "203.0.113.9"]),
+        ({"ip": "203.0.113.9", "ipMode": "Proxy"}, False, ["10.1.2.3", "203.0.113.9"]),
+        ({"hostname": "balancer.example"}, False, ["10.1.2.3"]),
+    ],
+)
+def test_only_a_balancer_outside_of_the_cluster_passes_the_source_ranges_of_a_node_port(
+    entry: dict[str, str], has_cloud: bool, admitted: list[str]
+) -> None:
+    ports = [{"port": 80, "nodePort": 30080}]
+    service = service_document(
+        type="LoadBalancer", ports=ports, ingress=[entry], loadBalancerSourceRanges=["192.0.2.0/24"]
+    )
+    (plan,) = Planner("n1", None).update(given(service), replace(RESERVED, has_cloud=has_cloud)).values()
+    clients = ("10.1.2.3", "203.0.113.9", "203.0.113.10")
+    assert [c for c in clients if any(IPv4Address(c) in network for network in plan.routes[0].balancers)] == admitted
+
+
+def test_source_ranges_beyond_the_limit_close_the_node_port() -> None:
+    ranges = [f"10.0.{number}.0/24" for number in range(200)]
+    service = service_document(
+        type="LoadBalancer", ports=[{"port": 80, "nodePort": 30080}], loadBalancerSourceRanges=ranges
+    )
+    (route,) = resolve(as_service(service), [], "n1", limit=100)
+    assert route.sources == ()

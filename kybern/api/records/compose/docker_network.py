@@ -6,7 +6,8 @@ Kubernetes does. docs/design/compose.md says what each one means.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 from kybern.api.types.base import Object
 
@@ -28,6 +29,13 @@ LOCALHOST: Final = "kybern.io/localhost"
 MOVED_PORTS: Final = "kybern.io/moved-ports"
 # On a NetworkPolicy: the policy also admits traffic from all nodes, and thus from their Ingress proxies.
 ADMIT_NODES: Final = "kybern.io/admit-nodes"
+# A label that no pod has. In the `podSelector` of a NetworkPolicy it marks a *default policy*, which nodes apply as if
+# the label were not there, with two differences. It gives way: it applies to no pod that another policy isolates, and
+# so cannot widen what a user has restricted. And it keeps out only pods. Where the label is not known, as in another
+# Kubernetes, the policy selects nothing, and so does not shut out that cluster's Ingress controller.
+DEFAULT_POLICY: Final = "kybern.io/default-policy"
+# The prefix of a label on a Namespace. Its pods reach the Compose projects in the namespace that the rest names.
+REACHES: Final = "reaches.kybern.io/"
 # A label on a Service, which its EndpointSlices inherit. The Ingress proxy then ignores `publishNotReadyAddresses`, and
 # makes requests wait while the Service's pods are being replaced.
 INGRESS_READY_ONLY: Final = "kybern.io/ingress-ready-only"
@@ -52,6 +60,11 @@ def asks_for(source: Object, annotation: str) -> bool:
 def is_ready_only(source: Object) -> bool:
     """Return whether a Service or an EndpointSlice has the label `INGRESS_READY_ONLY` set to `true`."""
     return source.metadata.labels.get(INGRESS_READY_ONLY) == "true"
+
+
+def is_default_policy(pod_selector: Mapping[str, Any]) -> bool:
+    """Return whether a NetworkPolicy with this `podSelector` is a default policy."""
+    return DEFAULT_POLICY in (pod_selector.get("matchLabels") or ())
 
 
 def shared_networks(source: Object) -> set[str]:

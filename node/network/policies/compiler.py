@@ -38,7 +38,9 @@ from node.network.policies.parser import (
     PolicyError,
     Rule,
     contains,
+    deciding,
     merged,
+    without,
 )
 from node.network.policies.proxy_identity import PROXY_GROUP, PolicyNode, selects_proxy
 
@@ -243,7 +245,7 @@ class _Compiler:
         """By direction and address: the pod, and the policies that select it."""
         pods = [pod for pod in local if self._address(pod) is not None]
         index = _LabelIndex(((pod, pod.labels) for pod in pods), self._budget)
-        isolated: dict[tuple[str, IPv4Address], tuple[PolicyPod, list[Key]]] = {}
+        isolated: dict[tuple[str, IPv4Address], tuple[PolicyPod, list[ParsedPolicy]]] = {}
         for policy in policies if pods else ():
             try:
                 selected = index.select(policy.selector)
@@ -252,8 +254,8 @@ class _Compiler:
                 selected = pods
             for direction in policy.directions:
                 for pod in selected:
-                    isolated.setdefault((direction, pod.address), (pod, []))[1].append(policy.key)
-        return isolated
+                    isolated.setdefault((direction, pod.address), (pod, []))[1].append(policy)
+        return {where: (pod, [each.key for each in deciding(own)]) for where, (pod, own) in isolated.items()}
 
     def _add(self, policy: ParsedPolicy, chains: Mapping[str, tuple[str, PolicyPod]]) -> None:
         """Add all that a policy allows, or nothing of it."""
@@ -262,8 +264,7 @@ class _Compiler:
         namespace = policy.key.namespace
         for direction, rules in policy.rules.items():
             own = {chain: pod for chain, (its_direction, pod) in chains.items() if its_direction == direction}
-            admits_nodes = direction == INGRESS and asks_for(policy.policy, ADMIT_NODES)
-            for rule in (*rules, self._nodes_rule) if admits_nodes else rules:
+            for rule in (*rules, *self._implied_rules(policy)) if direction == INGRESS else rules:
                 peers = self._peer_matches(namespace, direction, rule)
                 named = [self._named_egress(namespace, rule)] if direction != INGRESS and rule.named_ports else []
                 if direction == EGRESS and self._selects_proxy(namespace, rule):
@@ -342,13 +343,29 @@ class _Compiler:
         name = _name("proxies", rule.any_port, rule.ports, sorted(rule.named_ports))
         return f"ip daddr . meta l4proto . th dport {self._set(name, _ADDRESSES_AND_PORTS, members)} return"
 
+    def _implied_rules(self, policy: ParsedPolicy) -> list[Rule]:
+        """The rules for ingress that a policy has without listing them."""
+        if policy.is_default:
+            return [self._no_pods_rule]
+        return [self._nodes_rule] if asks_for(policy.policy, ADMIT_NODES) else []
+
     @cached_property
     def _nodes_rule(self) -> Rule:
         """The rule that admits all nodes, by IPv4."""
-        ranges = {4: merged((int(node), int(node)) for node in self._cluster.gateways), 6: []}
-        return Rule(
-            any_peer=False, any_port=True, ranges=ranges, selectors=(), digest="", ports={}, named_ports=frozenset()
-        )
+        return _rule_for({4: merged((int(node), int(node)) for node in self._cluster.gateways), 6: []})
+
+    @cached_property
+    def _no_pods_rule(self) -> Rule:
+        """The rule that admits all but pods. What else may reach a pod is up to Services and `trusted_networks`."""
+        ends = [(node.gateway + 1, node.proxy_address - 1) for node in self._cluster.nodes]
+        if not ends:
+            # A CNI plugin may give any address to a pod or to a node, so only the known pods can be kept out.
+            self._reads_cluster = True
+            ends = [(pod.address, pod.address) for pods in self._cluster.pods.values() for pod in pods]
+        if (ipv6 := self._cluster.ipv6) is None:
+            return _rule_for({4: without((0, 2**32 - 1), ((int(first), int(last)) for first, last in ends))})
+        holes = ((int(ipv6.address(first) or 0), int(ipv6.address(last) or 0)) for first, last in ends)
+        return _rule_for({6: without((0, 2**128 - 1), holes)})
 
     def _with_gateways(self, ranges: Sequence[Interval]) -> Sequence[Interval]:
         """A range that admits a node admits the address that the node has in the pod network."""
@@ -408,6 +425,12 @@ class _Compiler:
             for port in rule.named_ports:
                 if port in pod.port_numbers and (address := self._address(pod)) is not None:
                     yield f"{address} . {port[1].lower()} . {pod.port_numbers[port]}"
+
+
+def _rule_for(ranges: Mapping[int, Sequence[Interval]]) -> Rule:
+    return Rule(
+        any_peer=False, any_port=True, ranges=ranges, selectors=(), digest="", ports={}, named_ports=frozenset()
+    )
 
 
 def _range_text(first: Address, last: Address) -> str:

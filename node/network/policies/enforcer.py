@@ -114,8 +114,9 @@ class PolicyEnforcer:
             await self.loop.synced()
 
     def restricts(self, namespace: str) -> bool:
-        """Whether the namespace has a policy, or may have one."""
-        return namespace in self._parsed or not self._policies.has_synced
+        """Whether the namespace has a policy that can come between its pods and the nodes, or may have one."""
+        policies = self._parsed.get(namespace, {}).values()
+        return not all(policy.is_default for policy in policies) or not self._policies.has_synced
 
     async def in_the_way(self, namespace: str, address: Address, port: int, *, as_proxy: bool) -> Sequence[Key]:
         """The policies that keep this node, or its proxy, from a TCP port of the namespace's pod at that address."""

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from kybern.api import selectors
+from kybern.api.records.compose.docker_network import DEFAULT_POLICY, is_default_policy
 from kybern.api.selectors import Selector
 from kybern.api.syntax import ip
 from kybern.api.types.policies import EgressRule, IngressRule, IPBlock, NetworkPolicy, PolicyPort
@@ -64,6 +65,7 @@ class ParsedPolicy:
     def __init__(self, policy: NetworkPolicy) -> None:
         self.policy = policy
         self.key = policy.key
+        self.is_default = is_default_policy(policy.spec.pod_selector)
 
     @cached_property
     def directions(self) -> Collection[str]:
@@ -94,7 +96,11 @@ class ParsedPolicy:
         Raises:
             ValueError: when the selector cannot be read.
         """
-        return selectors.from_label_selector(self.policy.spec.pod_selector) or selectors.EVERYTHING
+        written = self.policy.spec.pod_selector
+        if self.is_default:
+            labels = {key: value for key, value in written["matchLabels"].items() if key != DEFAULT_POLICY}
+            written = written | {"matchLabels": labels}
+        return selectors.from_label_selector(written) or selectors.EVERYTHING
 
     def isolates(self, labels: Mapping[str, str]) -> bool:
         """Whether it selects a pod with these labels. A selector that cannot be read selects all."""
@@ -113,6 +119,12 @@ class ParsedPolicy:
         spec = self.policy.spec
         written: dict[str, Sequence[IngressRule | EgressRule]] = {INGRESS: spec.ingress, EGRESS: spec.egress}
         return {direction: [_rule(rule) for rule in written[direction]] for direction in self.directions}
+
+
+def deciding(isolating: Iterable[ParsedPolicy]) -> list[ParsedPolicy]:
+    """Of the policies that isolate one pod in one direction, those that apply. Default policies give way to others."""
+    isolating = list(isolating)
+    return [policy for policy in isolating if not policy.is_default] or isolating
 
 
 def merged(intervals: Iterable[Interval]) -> list[Interval]:
@@ -171,15 +183,20 @@ def _ports(ports: Sequence[PolicyPort]) -> dict[str, Sequence[Interval] | None]:
 
 def _block(block: IPBlock) -> tuple[int, list[Interval]]:
     """The IP version, and the range without its exceptions."""
-    version, (first, last) = _cidr(block.cidr)
-    left = []
-    for start, end in merged(hole for its_version, hole in map(_cidr, block.excluded) if its_version == version):
+    version, whole = _cidr(block.cidr)
+    return version, without(whole, (hole for its_version, hole in map(_cidr, block.excluded) if its_version == version))
+
+
+def without(whole: Interval, holes: Iterable[Interval]) -> list[Interval]:
+    """The numbers of an interval that are in none of the holes."""
+    (first, last), left = whole, []
+    for start, end in merged(holes):
         if first < start and first <= last:
             left.append((first, min(start - 1, last)))
         first = max(first, end + 1)
     if first <= last:
         left.append((first, last))
-    return version, left
+    return left
 
 
 def _cidr(text: str) -> tuple[int, Interval]:

@@ -17,7 +17,7 @@ from kybern.key import Key
 from node.network.ipam import Address
 from node.network.linux.nft import NOTHING, Element, RulesetFragment
 from node.network.policies.compiler import MAX_ELEMENTS, MAX_STEPS, PROXIED, Cluster, PolicyPod
-from node.network.policies.parser import ALL_PORTS, INGRESS, Interval, ParsedPolicy, Rule, contains, merged
+from node.network.policies.parser import ALL_PORTS, INGRESS, Interval, ParsedPolicy, Rule, contains, deciding, merged
 from node.network.policies.proxy_identity import PolicyNode, selects_proxy
 
 
@@ -38,7 +38,7 @@ class Admission:
 
 def admission(policies: Sequence[ParsedPolicy], pod: PolicyPod, node: PolicyNode, cluster: Cluster) -> Admission:
     """What the policies of a pod's namespace allow a node that the pod is not on."""
-    isolating = [policy for policy in policies if INGRESS in policy.directions and policy.isolates(pod.labels)]
+    isolating = deciding(policy for policy in policies if INGRESS in policy.directions and policy.isolates(pod.labels))
     gateway, proxy = _in_family(node.gateway, cluster), _in_family(node.proxy_address, cluster)
     # Nodes have no IPv6 address of their own for pods.
     own = node.address if cluster.ipv6 is None else gateway
@@ -53,7 +53,7 @@ def admission(policies: Sequence[ParsedPolicy], pod: PolicyPod, node: PolicyNode
             to_gateway += ports
         if cluster.nodes and (_names(rule, proxy) or selects_proxy(rule, policy.key.namespace, cluster.namespaces)):
             to_proxy += ports
-    if cluster.ipv6 is None and any(asks_for(policy.policy, ADMIT_NODES) for policy in isolating):
+    if any(each.is_default or (cluster.ipv6 is None and asks_for(each.policy, ADMIT_NODES)) for each in isolating):
         to_node.append(ALL_PORTS)
     return Admission(tuple(sorted(policy.key for policy in isolating)), *map(merged, (to_node, to_gateway, to_proxy)))
 

@@ -15,7 +15,7 @@ from kybern.config.models import Cluster
 from kybern.key import Key
 from node.network.ipam import Address, Network
 from node.network.policies.compiler import PolicyPod
-from node.network.policies.parser import EGRESS, INGRESS, Interval, ParsedPolicy, Rule, contains, merged
+from node.network.policies.parser import EGRESS, INGRESS, Interval, ParsedPolicy, Rule, contains, deciding, merged
 from node.proxy.ingress.backends.endpoints import Pool
 from node.proxy.model import Target
 
@@ -120,9 +120,10 @@ class Reach:
 
         home = pod.key.namespace
         pods: Network = next(network for network in self.pod_ranges if target.address in network)
-        if not any(map(applies, self.policies.get(home, {}).values())):
+        if not (isolating := set(deciding(filter(applies, self.policies.get(home, {}).values())))):
             return True
-        return any(_has_port(rule, target.port, pod) and names(rule) for rule in self._rules(home, INGRESS, applies))
+        rules = self._rules(home, INGRESS, lambda policy: policy in isolating)
+        return any(_has_port(rule, target.port, pod) and names(rule) for rule in rules)
 
 
 def _selects_all(policy: ParsedPolicy) -> bool:

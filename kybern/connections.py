@@ -11,6 +11,8 @@ CONNECT_TIMEOUT = 2.0
 NODE_TIMEOUT = CONNECT_TIMEOUT + 2.0
 # A node tries at most this many endpoints of one Service.
 MAX_ENDPOINTS = 64
+# A node is asked about at most this many published ports of one object.
+MAX_PUBLISHED_PORTS = 200
 # Why a node has not answered.
 NO_ANSWER = "does not answer"
 OLDER_AGENT = "runs an older version"
@@ -47,3 +49,31 @@ class Evidence:
     def is_good(self) -> bool:
         """Whether every node has answered, and has got all of its connections."""
         return not self.silent and not any(attempt.error for attempt in self.attempts)
+
+
+@dataclass(frozen=True, slots=True)
+class PublishedPort:
+    """A port that nodes serve to visitors. The protocol is in lower case; no addresses stand for all of a node's."""
+
+    protocol: str
+    port: int
+    addresses: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class PortState:
+    """What one node says about a published port that it serves. See `PublishedState` in node_agent.proto."""
+
+    node: str
+    protocol: str
+    port: int
+    in_use: bool = False
+    opening_command: str = ""
+    has_rule: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class PortStates:
+    """What all nodes that have answered say."""
+
+    states: tuple[PortState, ...] = ()

@@ -517,6 +517,10 @@ SITE_FAILING = _reason("SiteFailing")
 BACKEND_UNREACHABLE = _reason("BackendUnreachable")
 # The same holds for a node that passes on the visitors of a node port or a load balancer.
 NODE_PORT_BLOCKED = _reason("NodePortBlocked")
+# A node's [firewall](../firewall.md#published-ports) closes a published port, or a program of its host has the port.
+# Only `kybern why` and `kybern compose up` say so, because the host's owner may want that.
+PUBLISHED_PORT_CLOSED = _reason("PublishedPortClosed", INTENDED, NEVER_ALERTS)
+PUBLISHED_PORT_IN_USE = _reason("PublishedPortInUse", INTENDED, NEVER_ALERTS)
 # A node has not told whether it reaches the endpoints: it does not answer, or runs an older version.
 CONNECTIONS_UNCHECKED = _reason("ConnectionsUnchecked", NEVER_ALERTS)
 # It names a Service or a port that does not exist.

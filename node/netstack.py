@@ -35,7 +35,7 @@ from node.dns.upstream import Forwarder
 from node.findings import on_node, see_log, warning
 from node.network.informers import NetworkInformers
 from node.network.interface import PodNetwork
-from node.network.ipam import parse_address, parse_any
+from node.network.ipam import Address, parse_address, parse_any
 from node.network.l2_announcer import L2Announcer
 from node.network.linux import sysctl
 from node.network.linux.commands import RoutingError, run_tool
@@ -43,7 +43,7 @@ from node.network.linux.fd_store import FdStore
 from node.network.linux.firewall_monitor import FirewallMonitor
 from node.network.linux.host_addresses import HostAddresses
 from node.network.linux.monitor import LinkMonitor
-from node.network.linux.nft import Table
+from node.network.linux.nft import NftCommand, Table
 from node.network.local_pods import LocalPods
 from node.network.overlay.pathfinder import PathFinder
 from node.network.overlay.peers import is_private
@@ -70,6 +70,9 @@ from node.proxy.loopback_relays import PodRelays, ServiceRelays
 from node.proxy.model import Target
 from node.proxy.nftables import SERVICE_TABLE, NftablesRouting, ipv6_routing
 from node.proxy.proxier import Proxier
+from node.proxy.published import obstacles
+from node.proxy.published.gate import Gate, follow_programs, in_use_elsewhere
+from node.proxy.published.rules import PORTS_TABLE
 from node.proxy.reserved import Reserved, reserved_of
 from node.proxy.rules import PREFIX
 from node.standby.handover import Handover
@@ -123,7 +126,6 @@ class NetworkStack:
         grace = config.cluster.node_grace_period
         self._announcer = L2Announcer(settings, shared, self._network, client, clock, grace)
         self._checks = HealthCheckServer(settings.node, shared)
-        self._needs_haproxy = config.ingress is not None
         self._ingress = ProxyLauncher(config, client, self._informers, clock, self._live)
         self._ingress.on_change = self._notify
         self.proxy_metrics, self.proxy_stats = self._ingress.metrics, self._ingress.stats
@@ -135,14 +137,15 @@ class NetworkStack:
         namespaces = self._informers.of(kinds.NAMESPACES)
         relays = (PodRelays(self.pods, settings.ipv6), ServiceRelays(shared.services, namespaces, settings.address))
         store = FdStore()
-        loopback = [LoopbackPorts(source, self._problems, reserved, store) for source in relays]
+        loopback = [LoopbackPorts(source, self._problems, reserved, store, self._was_in_use) for source in relays]
         # Called when `address_problem` or `proxy_problem` may have changed.
         self.on_change: Callable[[], None] = lambda: None
         listening = parse_any(config.agent_address.rpartition(":")[0].strip("[]"))
         virtual = (settings.pods, settings.services, *settings.balancers)
         self._addresses = HostAddresses(settings.address, listening, virtual)
-        self._uses_nftables = config.service_routing == "nftables"
-        routing = NftablesRouting(settings) if self._uses_nftables else IptablesRouting(settings)
+        routing = NftablesRouting(settings) if config.service_routing == "nftables" else IptablesRouting(settings)
+        self._client, self._config = client, config
+        self._gates: dict[Gate, Proxier] = {}
         self.proxier = self._make_proxier(routing, KernelConntrack(), clock, None)
         routing6 = ipv6_routing(settings)
         self._proxier6 = None if routing6 is None else self._make_proxier(routing6, NoConntrack(), clock, settings.ipv6)
@@ -190,9 +193,31 @@ class NetworkStack:
             name_servers = frozenset((host, port) for host, port in servers if host is not None)
             return replace(hosts, name_servers=name_servers, has_cloud=bool(self._live.current.cloud_provider))
 
-        return Proxier(
-            settings.node, shared, backend, flows, clock, self.pods, ipv6, reserved=reserved, problems=self._problems
+        others = partial(in_use_elsewhere, shared.nodes, settings.node)
+        gate = Gate(
+            backend, settings.pods if ipv6 is None else ipv6.pods, self._config.data_dir, self._own_addresses, others
         )
+        proxier = self._gates[gate] = Proxier(
+            settings.node, shared, gate, flows, clock, self.pods, ipv6, reserved=reserved, problems=self._problems
+        )
+        return proxier
+
+    def _was_in_use(self, protocol: str, port: int) -> bool:
+        return any(gate.was_in_use(protocol, port) for gate in self._gates)
+
+    def _own_addresses(self) -> list[Address]:
+        """The host's addresses, without those that it has for Services."""
+        settings = self.settings
+        virtual = (settings.services, *settings.balancers, *settings.balancers_v6)
+        return [a for a in self._addresses.current or () if not any(a in network for network in virtual)]
+
+    async def _load_inherited_ports(self) -> None:
+        """Legacy (0.6.0): its agents have left their key, or under a CNI plugin at least the perimeter's table."""
+        has_run = self.settings.wireguard_key.exists()
+        with suppress(RoutingError):
+            has_run = has_run or ("inet", SOURCE_TABLE) in await NftCommand().tables()
+        for gate in self._gates:
+            await asyncio.to_thread(gate.inherited.load, has_run=has_run)
 
     async def _run_pod_network(self) -> None:
         await self.perimeter.ready.wait()
@@ -279,6 +304,13 @@ class NetworkStack:
         response.by_cni = self.settings.by_cni
         return response
 
+    async def published(self, request: pb.PublishedRequest) -> pb.PublishedResponse:
+        """Say what keeps visitors from the published ports of a Service or a pod."""
+        held = [a for a in self._addresses.current or () if any(a in pool for pool in self.settings.balancers)]
+        ports = {(port.protocol, port.port) for port in request.ports}
+        inherited = next(iter(self._gates)).inherited.of(request.namespace, ports)
+        return await asyncio.to_thread(obstacles.examine, request, self._own_addresses(), held, inherited)
+
     def load_balancers(self) -> tuple[str, ...]:
         """The addresses and ranges of the load balancers that the settings list for the Ingress proxy."""
         return self._ingress.load_balancers
@@ -294,9 +326,10 @@ class NetworkStack:
         listeners = on_node("stop the program that has the port", f"sudo ss -tulpn 'sport = {self.settings.dns_port}'")
         remedy = "install -y wireguard-tools; if another program has the UDP port, stop it or set wireguard_port"
         tunnels = on_node(remedy, "sudo ss -ulpn")
+        of_gates = (gate.problem for gate in self._gates if gate.problem)
         faults = [
             (reasons.SERVICE_RULES_STALE, "; ".join(p.loop.problem for p in self.proxiers if p.loop.problem), rules),
-            (reasons.PERIMETER_RULES_STALE, self.perimeter.loop.problem, rules),
+            (reasons.PERIMETER_RULES_STALE, self.perimeter.loop.problem or next(of_gates, ""), rules),
             (reasons.POLICY_RULES_STALE, self.policies.loop.problem, rules),
             (reasons.ROUTES_STALE, self._reconciler.problem, see_log()),
             (reasons.TUNNEL_FAILED, self._network.tunnel_problem, tunnels),
@@ -396,7 +429,7 @@ class NetworkStack:
             StartupError: when this host cannot do it: no root, no iptables.
         """
         require_root("the pod network")
-        if self._uses_nftables:
+        if self._config.service_routing == "nftables":
             await _require_nft("service_routing: nftables")
         elif shutil.which("iptables-restore") is None or shutil.which("iptables-save") is None:
             raise StartupError("service routing needs iptables-save and iptables-restore: install iptables", retry=True)
@@ -409,6 +442,8 @@ class NetworkStack:
             self.perimeter.tunnelled = await self._network.tunnelled()
             self.proxier.set_tunnelled(self.perimeter.tunnelled)
         self._read_addresses()
+        await self._load_inherited_ports()
+        writers = {gate: proxier.loop.changed for gate, proxier in self._gates.items()}
         parts: dict[str, Callable[[], Awaitable[None]]] = {
             "perimeter": self.perimeter.run,
             "pod network": self._run_pod_network,
@@ -417,6 +452,9 @@ class NetworkStack:
             "network events": self._events.run,
             "network problems": self._problems.run,
             "service routing": self.proxier.run,
+            "programs of the host": partial(
+                follow_programs, writers, self.informers.nodes, self.settings.node, self._client
+            ),
             "load balancers": self._announcer.run,
             "health checks": self._checks.run,
             "cluster DNS and relays": self.sockets.run,
@@ -436,7 +474,7 @@ class NetworkStack:
             raise StartupError("cluster.pod_transport: wireguard needs wg: install -y wireguard-tools", retry=True)
         if not self.settings.by_cni:
             parts |= {"path probes": self.paths.run, "key and addresses": self._publisher.run}
-        if self._needs_haproxy and shutil.which("haproxy") is None:
+        if self._config.ingress is not None and shutil.which("haproxy") is None:
             raise StartupError("ingress needs haproxy: install haproxy", retry=True)
         async with asyncio.TaskGroup() as tasks:
             if self._runs_informers:
@@ -454,7 +492,14 @@ class NetworkStack:
             if self._sources is not None:
                 self._sources.loop.repair()
 
+        def review_inherited_ports() -> None:
+            if any(gate.inherited.in_force for gate in self._gates):
+                repair_services()
+
         repairs: dict[bytes, Callable[[], None]] = {
+            # Legacy (0.6.0): any new rule may name a port that is open since an upgrade.
+            b"": review_inherited_ports,
+            PORTS_TABLE.encode(): repair_services,
             PREFIX.encode(): repair_services,
             # The other tables' names begin with this one.
             f"{SERVICE_TABLE}\0".encode(): repair_services,

@@ -25,11 +25,13 @@ from node.network.source_guard import SOURCE_TABLE
 from node.proxy.interface import RoutingError
 from node.proxy.iptables import TABLES, Changes, Iptables, IptablesCommands, parse_saved, restore_text
 from node.proxy.nftables import SERVICE_TABLE
+from node.proxy.published.rules import PORTS_TABLE
 from node.volumes.replicated.network import REPLICATION_TABLE
 
 _NFT_TABLES = (
     *((family, POLICY_TABLE) for family in ("inet", "ip6")),
     *((family, SERVICE_TABLE) for family in ("ip", "ip6")),
+    *((family, PORTS_TABLE) for family in ("ip", "ip6")),
     *((family, SOURCE_TABLE) for family in ("inet", "bridge")),
     ("ip", REPLICATION_TABLE),
 )

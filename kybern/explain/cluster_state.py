@@ -20,7 +20,7 @@ from kybern.api.types import Event, Pod
 from kybern.api.types.base import Condition, Object, decode
 from kybern.api.wellknown import ANNOTATION_TENANT_EVENT
 from kybern.clock import is_from_the_future
-from kybern.connections import Evidence
+from kybern.connections import Evidence, PortState, PortStates, PublishedPort
 from kybern.explain import messages
 from kybern.findings import Ref
 from kybern.sites import Sample, Site
@@ -115,7 +115,17 @@ class Connections:
     as_proxy: bool
 
 
-Query = Get | Find | Tail | Ports | Connections
+@dataclass(frozen=True, slots=True)
+class Published:
+    """What keeps visitors from the published ports of a Service, or of a pod on `node`."""
+
+    namespace: str
+    name: str
+    ports: tuple[PublishedPort, ...]
+    node: str = ""
+
+
+Query = Get | Find | Tail | Ports | Connections | Published
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +136,7 @@ class Unavailable:
 
 
 # A document or None, documents, or lines of text.
-Answer = bytes | None | Sequence[bytes] | Sequence[str] | Mapping[int, bool] | Evidence | Unavailable
+Answer = bytes | None | Sequence[bytes] | Sequence[str] | Mapping[int, bool] | Evidence | PortStates | Unavailable
 
 
 class NotFetchedError(Exception):
@@ -280,6 +290,11 @@ class ClusterState:
         self.asked.setdefault(question, "")
         answer = self._answer(question)
         return answer if isinstance(answer, Evidence) else None
+
+    def published(self, question: Published) -> Sequence[PortState]:
+        """What the nodes that answer say about those of the ports that they serve."""
+        answer = self._fetched(question)
+        return answer.states if isinstance(answer, PortStates) else ()
 
     def lacks(self, question: Connections, what: str) -> None:
         """Note that a node has not told something without which the object cannot be called healthy."""

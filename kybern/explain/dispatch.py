@@ -33,6 +33,7 @@ from kybern.explain.kinds.jobs import explain_cron_job, explain_job
 from kybern.explain.kinds.network import with_network_problems
 from kybern.explain.kinds.nodes import explain_node
 from kybern.explain.kinds.pods import explain_pod
+from kybern.explain.kinds.published import of_published_ports
 from kybern.explain.kinds.routes import explain_route
 from kybern.explain.kinds.services import explain_ingress, explain_service
 from kybern.explain.kinds.traffic import with_requests
@@ -105,6 +106,7 @@ def explain(world: ClusterState, resource: Resource, namespace: str, name: str) 
     verdict = with_events(world, subject, _diagnose(world, resource, subject))
     if not subject.deleting:
         verdict = also(verdict, (*not_provided(world, resource, namespace, name), *of_unscheduled_pods(world, verdict)))
+        verdict = also(verdict, of_published_ports(world, subject))
     # A Namespace's tenants may read it, but not its events, which are in `default`. Its own document tells enough.
     if verdict.state is State.FINE and world.incomplete and resource != NAMESPACES:
         verdict = replace(verdict, state=State.UNKNOWN)

@@ -11,7 +11,7 @@ from kybern.api import offload
 from kybern.api.errors import StatusError
 from kybern.api.resources import Registry, Resource
 from kybern.client.interface import Client
-from kybern.connections import Evidence
+from kybern.connections import Evidence, PortStates
 from kybern.explain.cluster_state import (
     Answer,
     ClusterState,
@@ -21,6 +21,7 @@ from kybern.explain.cluster_state import (
     Get,
     NotFetchedError,
     Ports,
+    Published,
     Query,
     Tail,
     Unavailable,
@@ -57,6 +58,14 @@ class Nodes(Protocol):
 
         Raises:
             StatusError: access is denied, or the nodes are not known.
+        """
+        ...
+
+    async def published(self, question: Published) -> PortStates:
+        """What the nodes say about published ports.
+
+        Raises:
+            StatusError: likewise.
         """
         ...
 
@@ -111,6 +120,8 @@ async def _fetch(client: Client, nodes: Nodes, question: Query, *, must: bool) -
                 return await nodes.ports(question)
             case Connections():
                 return await nodes.connections(question)
+            case Published():
+                return await nodes.published(question)
     except StatusError as error:
         if error.code == 404 and isinstance(question, Get):
             return None
@@ -127,6 +138,8 @@ def _unseen(question: Query, error: StatusError) -> str:
         what = f"the ports that pod {question.pod} listens on"
     elif isinstance(question, Connections):
         what = f"whether the nodes reach Service {question.service}"
+    elif isinstance(question, Published):
+        what = f"whether the hosts leave the ports of {question.name} open"
     elif isinstance(question, Get):
         what = f"{question.resource.qualified} {question.name}"
     else:

@@ -28,17 +28,19 @@ def active() -> str:
     return ""
 
 
-def allow_command(firewall: str, *, sources: Sequence[str] = (), ports: Sequence[int] = ()) -> str:
-    """A shell line that allows all traffic from `sources`, and connections from anywhere to the TCP `ports`. Pure."""
+def allow_command(
+    firewall: str, *, sources: Sequence[str] = (), ports: Sequence[int] = (), protocol: str = "tcp"
+) -> str:
+    """A shell line that allows all traffic from `sources`, and connections from anywhere to the `ports`. Pure."""
     if firewall == UFW:
         commands = [f"ufw allow from {source}" for source in sources]
         if ports:
-            commands.append(f"ufw allow {','.join(map(str, ports))}/tcp")
+            commands.append(f"ufw allow {','.join(map(str, ports))}/{protocol}")
     else:
         commands = []
         if sources:
             commands.append("firewall-cmd --permanent --zone=trusted " + " ".join(f"--add-source={s}" for s in sources))
         if ports:
-            commands.append("firewall-cmd --permanent " + " ".join(f"--add-port={port}/tcp" for port in ports))
+            commands.append("firewall-cmd --permanent " + " ".join(f"--add-port={port}/{protocol}" for port in ports))
         commands.append("firewall-cmd --reload")
     return " && ".join(f"sudo {command}" for command in commands)

@@ -15,6 +15,8 @@ from node.network.ipam import Address, parse_any
 
 # On packets that came by a node port or an external address; they leave for another node under this one's address.
 OUTSIDE_MARK = 0x8000
+# On packets that service routing leaves to the host: to its firewall, or to a program (see node.proxy.published).
+HOST_MARK = 0x1000
 DNS_PORT = 53
 # DNAT leads here, so that port 53 stays free for a name server on the host or in a hostNetwork pod.
 _DNS_LISTEN_PORT = 10053

@@ -1,6 +1,7 @@
 """The rules that hold without any Service: forwarding of pods, masquerading, and the frame that services hang in. Pure.
 
-Marks: packets that came from outside carry 0x8000 from the `nat` table to POSTROUTING.
+Marks: packets that came from outside carry 0x8000 from the `nat` table to POSTROUTING. Those with 0x1000 are neither
+translated nor refused (see `node.proxy.published`).
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from collections.abc import Iterable
 
 from node.network.ipam import Address
 from node.network.linux.links import BRIDGE
-from node.network.settings import DNS_PORT, NetworkSettings
+from node.network.settings import DNS_PORT, HOST_MARK, NetworkSettings
 from node.proxy.iptables_rules import (
     CLUSTER_IPS,
     DROP,
@@ -36,6 +37,7 @@ OUTPUT = Chain(FILTER, "KYB-OUTPUT")
 ACCEPT = "-j ACCEPT"
 MASQUERADE = "-j MASQUERADE --random-fully"
 _NEW = "-m conntrack --ctstate NEW"
+_FOR_THE_HOST = f"-m mark --mark {HOST_MARK:#x}/{HOST_MARK:#x} -j RETURN"
 _MULTICAST = "224.0.0.0/4"
 
 
@@ -102,6 +104,7 @@ def compile_base(settings: NetworkSettings, nodes: Iterable[Address]) -> Compile
                 f"-d {services} -j {CLUSTER_IPS.name}",
                 # The cluster DNS has an address of this range here: a pod's host port 53 must not get its queries.
                 f"-d {services} -j RETURN",
+                _FOR_THE_HOST,
                 f"-j {EXTERNAL_IPS.name}",
                 f"{NOT_LOOPBACK} -m addrtype --dst-type LOCAL -j {NODE_PORTS.name}",
             ),
@@ -121,7 +124,7 @@ def compile_base(settings: NetworkSettings, nodes: Iterable[Address]) -> Compile
                 # What connection tracking cannot place was not translated either: a pod that answers a client with its
                 # own address instead of the service's would have the connection reset.
                 f"-s {pods} -m conntrack --ctstate INVALID {DROP}",
-                f"{_NEW} -j {REFUSED.name}",
+                f"{_NEW} -m mark ! --mark {HOST_MARK:#x}/{HOST_MARK:#x} -j {REFUSED.name}",
                 # The packet was not translated, so no Service has this address and port.
                 f"-d {services} {REJECT}",
                 f"-m mark --mark {FROM_OUTSIDE} {ACCEPT}",
@@ -134,11 +137,13 @@ def compile_base(settings: NetworkSettings, nodes: Iterable[Address]) -> Compile
                 _dns_for_pods(settings),
                 f"-d {dns} -i lo {ACCEPT}",
                 f"-d {dns} {DROP}",
+                _FOR_THE_HOST,
                 f"{_NEW} -j {REFUSED.name}",
                 # Of a load balancer's address, what is a Service's port was translated: the rest is not for this host.
                 *(f"-d {network} ! -p icmp {REJECT}" for network in settings.balancers),
             ),
             OUTPUT: (
+                _FOR_THE_HOST,
                 f"{_NEW} -j {REFUSED.name}",
                 f"-d {services} -m addrtype ! --dst-type LOCAL {REJECT}",
             ),

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from kybern.key import Key
 from node.network.linux.fd_store import FdStore
@@ -31,8 +31,15 @@ class LoopbackPorts:
     """
 
     def __init__(
-        self, source: RelaySource, problems: ObjectProblems, reserved: Collection[tuple[str, int]], store: FdStore
+        self,
+        source: RelaySource,
+        problems: ObjectProblems,
+        reserved: Collection[tuple[str, int]],
+        store: FdStore,
+        was_in_use: Callable[[str, int], bool] = lambda _protocol, _port: False,
     ) -> None:
+        """`was_in_use` says whether a program of the host had a port just now. It must be able to bind that again."""
+        self._was_in_use = was_in_use
         self._relaying = Relaying(store, source.kind)
         self._source = source
         self._problems = problems
@@ -124,6 +131,9 @@ class LoopbackPorts:
         if sum(map(len, self._serving.values())) >= MAX_PORTS:
             self._incomplete.add(key)
             return f"a node may have {MAX_PORTS}"
+        if self._was_in_use(route.protocol, route.port):
+            self._incomplete.add(key)
+            return "a program of the host has the port"
         try:
             self._relaying.open(route)
         except OSError as error:

@@ -25,7 +25,7 @@ from node.network.ipam import Address, Network, collapsed
 from node.network.linux.links import BRIDGE
 from node.network.linux.nft import NOTHING, Element, Rules, RulesetFragment, Table
 from node.network.linux.nft_ipv6 import in_ipv6
-from node.network.settings import DNS_PORT, OUTSIDE_MARK, NetworkSettings
+from node.network.settings import DNS_PORT, HOST_MARK, OUTSIDE_MARK, NetworkSettings
 from node.proxy.base_rules import ADMITTING_HOOKS, compile_admission
 from node.proxy.interface import RoutingBackend, RoutingError
 from node.proxy.iptables import IptablesCommands, IptablesRouting
@@ -61,6 +61,7 @@ _SETS = {
     "nodes": "{ type ipv4_addr; }",
 }
 _MARK = f"meta mark set meta mark | {OUTSIDE_MARK:#x}"
+_FOR_THE_HOST = f"meta mark & {HOST_MARK:#x} != 0 accept"
 _MASQUERADE = "masquerade fully-random"
 _REFUSE = "goto refuse"
 
@@ -71,6 +72,7 @@ def base_rules(settings: NetworkSettings, nodes: Iterable[Address]) -> RulesetFr
     dns_protocols = ("udp", "tcp") if settings.dns_port != DNS_PORT else ()
     pool = ", ".join(map(str, settings.balancers))
     refused = (
+        _FOR_THE_HOST,
         f"ct state new {_BY_ADDRESS} vmap @refused",
         f"ct state new ip daddr != 127.0.0.0/8 fib daddr type local {_BY_PORT} vmap @refused-ports",
     )
@@ -80,6 +82,7 @@ def base_rules(settings: NetworkSettings, nodes: Iterable[Address]) -> RulesetFr
         "translate": (
             f"ip saddr != {pods} ip daddr {services} {_MARK}",
             *(f"ip daddr {dns} {name} dport {DNS_PORT} dnat to {dns}:{settings.dns_port}" for name in dns_protocols),
+            _FOR_THE_HOST,
             f"{_BY_ADDRESS} vmap @services",
             "ip daddr vmap @all-ports",
             f"ip daddr {services} return",

@@ -96,6 +96,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
         self.proxy_stats: Callable[[], Awaitable[pb.ProxyStats | None]] | None = None
         # Tries the endpoints of a Service, as the proxy or as the node.
         self.connect: Callable[[Key, bool], Awaitable[pb.ConnectResponse]] | None = None
+        self.published: Callable[[pb.PublishedRequest], Awaitable[pb.PublishedResponse]] | None = None
 
     async def Logs(self, request: pb.LogsRequest, context: Context) -> AsyncIterator[pb.LogsResponse]:  # noqa: N802
         """See node_agent.proto."""
@@ -270,6 +271,14 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
             if self.connect is None:
                 raise errors.unavailable("its agent is starting")
             return await self.connect(Key(request.namespace, request.service), request.as_proxy)
+
+    async def Published(self, request: pb.PublishedRequest, context: Context) -> pb.PublishedResponse:  # noqa: N802
+        """See node_agent.proto."""
+        async with _abort_on_error(context):
+            self._admit(context)
+            if self.published is None:
+                raise errors.unavailable("its agent is starting")
+            return await self.published(request)
 
     async def Volume(self, request: pb.VolumeRequest, context: Context) -> pb.VolumeResponse:  # noqa: N802
         """See node_agent.proto."""

@@ -1,4 +1,4 @@
-"""Asks nodes to connect to the endpoints of a Service, and collects their answers."""
+"""Asks nodes to connect to the endpoints of a Service, or about its published ports, and collects their answers."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from kybern.api.errors import StatusError
 from kybern.api.types import Node
 from kybern.api.types.base import decode
 from kybern.api.types.ingresses import SERVING, proxy_listens
-from kybern.connections import NO_ANSWER, NODE_TIMEOUT, OLDER_AGENT, Attempt, Evidence
-from kybern.explain.cluster_state import Connections
+from kybern.connections import NO_ANSWER, NODE_TIMEOUT, OLDER_AGENT, Attempt, Evidence, PortState, PortStates
+from kybern.explain.cluster_state import Connections, Published
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.apiserver.registry.pod_location import agent_address
 from master.auth.users import APISERVER
@@ -64,3 +64,28 @@ async def _ask(agents: NodeAgents, name: str, node: bytes, request: pb.ConnectRe
                 raise
     except (StatusError, TimeoutError):
         return NO_ANSWER
+
+
+async def gather_port_states(handlers: Handlers, agents: NodeAgents, question: Published) -> PortStates:
+    """Ask every ready node, or the one that the question names. One that does not answer is left out.
+
+    Raises:
+        StatusError: when the nodes cannot be listed.
+    """
+    ports = (pb.PublishedPort(protocol=p.protocol, port=p.port, addresses=p.addresses) for p in question.ports)
+    request = pb.PublishedRequest(namespace=question.namespace, ports=ports)
+
+    async def ask(document: bytes) -> list[PortState]:
+        node = decode(document, Node)
+        if not node.ready or question.node not in ("", node.name):
+            return []
+        try:
+            location = PodLocation(node.name, agent_address(msgspec.json.decode(document)), "", "")
+            async with asyncio.timeout(NODE_TIMEOUT), agents.stub(location) as stub:
+                states = (await stub.Published(request)).states
+        except (StatusError, TimeoutError):
+            return []
+        return [PortState(node.name, s.protocol, s.port, s.in_use, s.opening_command, s.has_rule) for s in states]
+
+    listing = await handlers.list(APISERVER, Target(resources.NODES), ListOptions(resource_version="0"))
+    return PortStates(tuple(state for states in await asyncio.gather(*map(ask, listing.items)) for state in states))

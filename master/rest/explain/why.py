@@ -16,8 +16,8 @@ from kybern.api.kinds.batch import JOBS
 from kybern.api.records.routes.checklist import CHECKLIST_PATH, Checklist
 from kybern.api.resources import Resource
 from kybern.clock import Clock
-from kybern.connections import Evidence
-from kybern.explain.cluster_state import LOG_LINES, Connections, Ports, Tail
+from kybern.connections import Evidence, PortStates
+from kybern.explain.cluster_state import LOG_LINES, Connections, Ports, Published, Tail
 from kybern.explain.fetch import fetch_and_explain
 from kybern.explain.kind_names import find_kind
 from kybern.explain.model import MAX_NAMES, Explanation
@@ -25,7 +25,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from master.apiserver.local_client import LocalClient
 from master.health.monitor import HealthMonitor
 from master.interface import Handlers, Target, User
-from master.rest.explain.connections import gather_evidence
+from master.rest.explain.connections import gather_evidence, gather_port_states
 from master.rest.explain.timeline import TimelineBuilder
 from master.rest.http.responses import respond
 from master.rest.logs.handler import last_output
@@ -162,6 +162,12 @@ class UserNodes:
         """What the nodes find at a Service's endpoints. Whoever may read the Service may know that."""
         await self._handlers.get(self._user, Target(resources.SERVICES, question.namespace, question.service))
         return await gather_evidence(self._handlers, self._nodes, question)
+
+    async def published(self, question: Published) -> PortStates:
+        """What the nodes say about the published ports of a Service or a pod. Whoever may read that may know it."""
+        resource = resources.PODS if question.node else resources.SERVICES
+        await self._handlers.get(self._user, Target(resource, question.namespace, question.name))
+        return await gather_port_states(self._handlers, self._nodes, question)
 
     async def ports(self, question: Ports) -> Mapping[int, bool]:
         """The ports that a pod listens on."""

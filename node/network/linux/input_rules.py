@@ -1,8 +1,9 @@
-"""Decides from the rules of a host's firewall whether visitors can connect to a TCP port over IPv4. Pure.
+"""Decides from the rules of a host's firewall whether visitors can connect to a port. Pure.
 
 A connection from the host itself would not tell, because firewalls accept all that arrives on loopback. The rules are
 those that `iptables-save` and `nft --json` print, whichever program wrote them. A port counts as closed only if it is
-closed whatever the matches mean that this module does not know.
+closed whatever the matches mean that this module does not know. No packet is judged here: the result is for messages,
+and for the ports that an upgrade leaves open.
 """
 
 from __future__ import annotations
@@ -36,6 +37,33 @@ class Visit:
     uplinks: Collection[str]
     # The load balancers through which visitors may come.
     balancers: Collection[IPv4Network] = ()
+    protocol: str = "tcp"
+    version: int = 4
+
+    def values_of(self, field: str) -> set[str] | None:
+        """How rules spell the value that the first packet has in a field; None if it is not the same for all."""
+        protocol = {self.protocol, _PROTOCOL_NUMBERS[self.protocol]}
+        return {
+            "l4proto": protocol,
+            "nexthdr": protocol,
+            "protocol": {*protocol, self.family},
+            "nfproto": {f"ipv{self.version}"},
+            "state": {"new"},
+            "type": {"local"},
+        }.get(field)
+
+    @property
+    def family(self) -> str:
+        """The word of nft for its IP version."""
+        return "ip" if self.version == 4 else "ip6"
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """Which of accept and drop a chain may decide, and whether a rule that it leads to names the port."""
+
+    verdicts: frozenset[str]
+    has_rule: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +84,7 @@ _IPTABLES_OPTION = re.compile(r'(! )?(--?[a-z][\w-]*)((?: (?:"(?:\\.|[^"\\])*"|[
 _IPTABLES_FIELDS = {
     "-p": "l4proto",
     "-s": "saddr",
+    "-d": "daddr",
     "-i": "iifname",
     "--dport": "dport",
     "--dports": "dport",
@@ -65,29 +94,25 @@ _IPTABLES_FIELDS = {
 }
 _IPTABLES_NO_CONDITION = frozenset({"-A", "-m", "--comment"})
 _NFT_NO_CONDITION = frozenset({"counter", "log"})
-_NFT_OTHER_PROTOCOLS = frozenset({"udp", "udplite", "sctp", "dccp", "icmp", "icmpv6", "igmp", "esp", "ah", "ip6"})
-# The values that a visitor's first packet has.
-_VALUES = {
-    "l4proto": {"tcp", "6"},
-    "protocol": {"tcp", "6", "ip"},
-    "nfproto": {"ipv4"},
-    "state": {"new"},
-    "type": {"local"},
-}
+_PROTOCOL_NUMBERS = {"tcp": "6", "udp": "17", "sctp": "132"}
+_NFT_PROTOCOLS = frozenset({*_PROTOCOL_NUMBERS, "udplite", "dccp", "icmp", "icmpv6", "igmp", "esp", "ah", "ip", "ip6"})
+_MULTICAST = re.compile(r"(22[4-9]|23[0-9])\.|ff[0-9a-f]{2}:")
+# ufw's own rules send some noisy ports here, which is its default policy without the log.
+_UFW_DEFAULT = re.compile(r"ufw6?-skip-to-policy-")
 
 
-def iptables_blocks(saved: str, visit: Visit, ignored_prefix: str) -> bool:
-    """Whether the output of `iptables-save -t filter` keeps visitors out. Chains with the prefix are passed over."""
+def iptables_outcome(saved: str, visit: Visit, ignored_prefix: str) -> Outcome:
+    """Judge the output of `iptables-save -t filter`. Chains with the prefix are passed over."""
     policies = dict(re.findall(r"^:(\S+) (\S+)", saved, re.MULTILINE))
     chains: dict[str, list[_Rule]] = {name: [] for name in policies}
     for line in saved.splitlines():
         if line.startswith("-A ") and not (name := line.split()[1]).startswith(ignored_prefix):
             chains[name] += _iptables_rule(line, visit)
-    return _blocks(chains, "INPUT", policies.get("INPUT", "ACCEPT").lower())
+    return _outcome(chains, "INPUT", policies.get("INPUT", "ACCEPT").lower())
 
 
-def nftables_blocks(table: Iterable[Mapping[str, Any]], visit: Visit) -> bool:
-    """Whether a table keeps visitors out. `table` is the list in the output of `nft --json list table`."""
+def nftables_outcomes(table: Iterable[Mapping[str, Any]], visit: Visit) -> dict[str, Outcome]:
+    """Judge each input chain of a table. `table` is the list in the output of `nft --json list table`."""
     chains: dict[str, list[_Rule]] = {}
     policies = {}
     for entry in table:
@@ -95,12 +120,22 @@ def nftables_blocks(table: Iterable[Mapping[str, Any]], visit: Visit) -> bool:
             chains.setdefault(rule["chain"], []).extend(_nft_rules(rule["expr"], visit))
         elif (chain := entry.get("chain")) and chain.get("hook") == "input":
             policies[chain["name"]] = chain.get("policy", "accept")
-    return any(_blocks(chains, name, policy) for name, policy in policies.items())
+    return {name: _outcome(chains, name, policy) for name, policy in policies.items()}
 
 
-def _blocks(chains: _Chains, name: str, policy: str) -> bool:
+def _outcome(chains: _Chains, name: str, policy: str) -> Outcome:
     verdicts = _possible_verdicts(chains, name, frozenset())
-    return {policy if verdict == "return" else verdict for verdict in verdicts} == {"drop"}
+    return Outcome(frozenset(policy if each == "return" else each for each in verdicts), _has_rule(chains, name))
+
+
+def _has_rule(chains: _Chains, name: str) -> bool:
+    """Whether a rule names the port and does more than log or count, in this chain or in one that it leads to."""
+    rules = (rule for rule in chains.get(name, ()) if Match.NO not in rule.matches)
+    return any(
+        (Match.PORT in rule.matches and (not rule.chain or rule.chain in chains)) or _has_rule(chains, rule.chain)
+        for rule in rules
+        if not _UFW_DEFAULT.match(rule.chain)
+    )
 
 
 def _possible_verdicts(chains: _Chains, name: str, on_the_way: frozenset[Match]) -> set[str]:
@@ -130,9 +165,9 @@ def _match(field: str, values: Sequence[str], visit: Visit, *, negated: bool) ->
     elif any(value.startswith("@") for value in values):
         # The elements of named sets are not read.
         match = Match.UNKNOWN
-    elif field in _VALUES:
-        match = Match.NO if _VALUES[field].isdisjoint(map(str.lower, values)) else Match.YES
-    elif field == "status" and values == ["dnat"]:
+    elif (own := visit.values_of(field)) is not None:
+        match = Match.NO if own.isdisjoint(map(str.lower, values)) else Match.YES
+    elif (field == "status" and values == ["dnat"]) or (field == "daddr" and all(map(_MULTICAST.match, values))):
         match = Match.NO
     elif field in ("iif", "iifname"):
         match = _match_interface(values, visit)
@@ -143,7 +178,7 @@ def _match(field: str, values: Sequence[str], visit: Visit, *, negated: bool) ->
 
 
 def _match_source(values: Sequence[str], visit: Visit) -> Match:
-    if "0.0.0.0/0" in values:
+    if "0.0.0.0/0" in values or "::/0" in values:
         return Match.YES
     if visit.balancers and any(_may_have_balancer(value, visit.balancers) for value in values):
         return Match.UNKNOWN
@@ -207,7 +242,7 @@ def _nft_rules(statements: Sequence[Any], visit: Visit) -> Iterator[_Rule]:
 def _nft_match(comparison: Mapping[str, Any], visit: Visit) -> Match:
     left = comparison["left"] if isinstance(comparison["left"], dict) else {}
     source = left.get("payload") or left.get("meta") or left.get("ct") or {}
-    if source.get("protocol") in _NFT_OTHER_PROTOCOLS:
+    if source.get("protocol") in _NFT_PROTOCOLS - {visit.protocol, visit.family}:
         return Match.NO
     if comparison["op"] not in ("==", "!=", "in"):
         return Match.UNKNOWN

@@ -64,6 +64,15 @@ def apply_to_relay(link: str, root: Path = _ROOT) -> None:
     (root / f"net/ipv4/conf/{link}/send_redirects").write_text("0", encoding="ascii")
 
 
+def apply_to_loopback(root: Path = _ROOT) -> None:
+    """Clients' first packets come back over loopback (see node.proxy.published), which a strict path check would drop.
+
+    Raises:
+        OSError: when the setting cannot be written.
+    """
+    (root / "net/ipv4/conf/lo/rp_filter").write_text("2", encoding="ascii")
+
+
 def exhausted_conntrack(root: Path = _ROOT) -> int | None:
     """The size of the table of tracked connections if nine tenths of it are used, otherwise None."""
     try:

@@ -10,8 +10,8 @@ from typing import Any
 from kybern.api import resources
 from kybern.api.kinds.rbac import ROLE_BINDINGS
 from kybern.api.records.nodes import node_findings
-from kybern.connections import Evidence
-from kybern.explain.cluster_state import Connections, Ports, Tail
+from kybern.connections import Evidence, PortStates
+from kybern.explain.cluster_state import Connections, Ports, Published, Tail
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.explain.fetch import fetch_and_explain
 from kybern.explain.model import Explanation
@@ -51,6 +51,9 @@ class Checked:
     async def connections(self, question: Connections) -> Evidence:
         self.asked.append(question)
         return self.evidence
+
+    async def published(self, question: Published) -> PortStates:
+        return PortStates()
 
     async def tail(self, question: Tail) -> list[str]:
         return ["a secret"]

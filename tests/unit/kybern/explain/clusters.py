@@ -13,8 +13,8 @@ from kybern.api.resources import BUILT_IN, Registry, Resource
 from kybern.client.fake import FakeClient
 from kybern.client.interface import ListResult
 from kybern.clock import SystemClock
-from kybern.connections import Evidence
-from kybern.explain.cluster_state import Connections, Ports, Tail
+from kybern.connections import Evidence, PortState, PortStates
+from kybern.explain.cluster_state import Connections, Ports, Published, Tail
 from kybern.explain.fetch import fetch_and_explain
 from kybern.explain.kind_names import find_kind
 from kybern.explain.model import Explanation
@@ -37,6 +37,8 @@ class Cluster(FakeClient):
         self.heard: dict[int, bool] = {8080: True}
         # What the nodes find when they connect to any Service, by whether their proxies do.
         self.evidence = {True: Evidence(), False: Evidence()}
+        # What the nodes would say about ports, if they were asked about them.
+        self.port_states: list[PortState] = []
 
     def add(self, document: Mapping[str, Any]) -> None:
         resource = self.registry.by_kind(document["apiVersion"], document["kind"])
@@ -64,6 +66,11 @@ class Cluster(FakeClient):
 
     async def connections(self, question: Connections) -> Evidence:
         return self.evidence[question.as_proxy]
+
+    async def published(self, question: Published) -> PortStates:
+        asked = {(port.protocol, port.port) for port in question.ports}
+        states = (state for state in self.port_states if question.node in ("", state.node))
+        return PortStates(tuple(state for state in states if (state.protocol, state.port) in asked))
 
     async def why(self, kind: str, name: str, namespace: str = "default") -> Explanation:
         resource = find_kind(kind, self.registry)

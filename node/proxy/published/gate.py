@@ -1,0 +1,171 @@
+"""Keeps the table of `rules.py` in step with service routing. Reads /proc and Nodes, writes nftables and the Node."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from typing_extensions import override
+
+from kybern.api import resources
+from kybern.api.errors import StatusError
+from kybern.api.records.nodes import ports_in_use
+from kybern.api.types import Node
+from kybern.client.informer import Informer
+from kybern.client.interface import Client
+from kybern.key import Key
+from node.network.ipam import Address, Network, parse_any
+from node.network.linux import sysctl
+from node.network.linux.nft import Table
+from node.proxy.host_ports import pod_of
+from node.proxy.interface import RoutingBackend, RoutingError
+from node.proxy.model import PortRoute
+from node.proxy.published import programs
+from node.proxy.published.legacy import InheritedPorts
+from node.proxy.published.rules import HOOKS, PORTS_TABLE, compile_frame, compile_published, ports_of
+
+log = logging.getLogger(__name__)
+
+# Seconds until the cluster's own hosts and pods notice that a program has taken a published port, or given it up.
+PROGRAMS_INTERVAL = 5.0
+# Seconds for which a program that has stopped may be restarting.
+_RESTART_TIMEOUT = 600.0
+
+
+class Gate(RoutingBackend):
+    """Implements `RoutingBackend` for one IP version, around the backend that routes."""
+
+    def __init__(
+        self,
+        backend: RoutingBackend,
+        pods: Network,
+        data_dir: Path,
+        own: Callable[[], Collection[Address]],
+        others: Callable[[], Iterator[tuple[Address, str, int]]],
+    ) -> None:
+        """`own` returns the host's addresses, and `others` the ports that programs of other hosts have."""
+        self.inherited = InheritedPorts(data_dir, pods.version)
+        # The published ports that programs of this host have.
+        self.in_use: frozenset[tuple[Address, str, int]] = frozenset()
+        # Why the table is not as it should be.
+        self.problem = ""
+        self._backend = backend
+        self._last_in_use: dict[tuple[str, int], float] = {}
+        self._pods = pods
+        self._own = own
+        self._others = others
+        self._table = Table("ip" if pods.version == 4 else "ip6", PORTS_TABLE, HOOKS)
+        self._published: dict[Key, Sequence[PortRoute]] = {}
+        # What has changed since the last write, with the routes that it had then.
+        self._before: dict[Key, Sequence[PortRoute]] = {}
+
+    @override
+    def set_nodes(self, addresses: Collection[Address]) -> None:
+        self._backend.set_nodes(addresses)
+
+    @override
+    def set_service(self, service: Key, routes: Sequence[PortRoute]) -> None:
+        self._backend.set_service(service, routes)
+        before, published = self._published.get(service, ()), [route for route in routes if route.has_external]
+        if published or before:
+            self._before.setdefault(service, before)
+            self._published[service] = published
+
+    @override
+    async def check(self, services: Mapping[Key, Sequence[PortRoute]]) -> None:
+        await self._backend.check(services)
+
+    @override
+    async def sync(self) -> int:
+        return await self._around(self._backend.sync, full=False)
+
+    @override
+    async def resync(self) -> int:
+        ports = {(_namespace(key), *port) for key, routes in self._published.items() for port in ports_of(routes)}
+        if await self.inherited.review(ports):
+            self._before = dict.fromkeys(self._published, ()) | self._before
+        return await self._around(self._backend.resync, full=True)
+
+    async def find_programs(self) -> bool:
+        """Bring `in_use` up to date; returns whether it has changed."""
+        before, ports = self.in_use, {port for routes in list(self._published.values()) for port in ports_of(routes)}
+        own = [address for address in self._own() if address.version == self._pods.version]
+        with suppress(OSError):
+            self.in_use = await asyncio.to_thread(programs.in_use, ports, own) if ports else frozenset()
+        now = asyncio.get_running_loop().time()
+        self._last_in_use = {port: at for port, at in self._last_in_use.items() if now - at < _RESTART_TIMEOUT}
+        self._last_in_use |= {(protocol, port): now for _, protocol, port in self.in_use}
+        return self.in_use != before
+
+    def was_in_use(self, protocol: str, port: int) -> bool:
+        """Whether a program of the host has this published port, or had it a short while ago."""
+        return (protocol, port) in self._last_in_use
+
+    async def _around(self, write: Callable[[], Awaitable[int]], *, full: bool) -> int:
+        """A port is in the table before it is routed, and until it is routed no more."""
+        if any(set(ports_of(self._published[key])) - set(ports_of(old)) for key, old in self._before.items()):
+            await self.find_programs()
+        self._table.put("(frame)", compile_frame(self._pods, self._own(), (*self.in_use, *self._others())))
+        for key, old in self._before.items():
+            self._put(key, (*old, *self._published[key]))
+        await self._apply(full=full)
+        written = await write()
+        for key in self._before:
+            self._put(key, self._published[key])
+            if not self._published[key]:
+                del self._published[key]
+        self._before.clear()
+        if not self.problem:
+            await self._apply(full=False)
+        return written
+
+    def _put(self, key: Key, routes: Sequence[PortRoute]) -> None:
+        inherited = self.inherited.of(_namespace(key), set(ports_of(routes)))
+        self._table.put(str(key), compile_published(routes, inherited))
+
+    async def _apply(self, *, full: bool) -> None:
+        """A kernel that lacks a module for this table must not lose all Services."""
+        try:
+            if full:
+                sysctl.apply_to_loopback()
+            await self._table.apply(full=full)
+            self.problem = ""
+        except (OSError, RoutingError) as error:
+            problem = f"published ports may bypass the host's firewall and programs: {error}"
+            if not self.problem:
+                log.warning("%s", problem)
+            self.problem = problem
+
+
+def _namespace(key: Key) -> str:
+    return (pod_of(key) or key).namespace
+
+
+def in_use_elsewhere(nodes: Informer[Node], own: str) -> Iterator[tuple[Address, str, int]]:
+    """The published ports that the other nodes leave to programs of their hosts."""
+    for node in (node for node in nodes.all() if node.name != own):
+        for protocol, port in ports_in_use.ports_of(node.metadata.annotations):
+            yield from ((address, protocol, port) for address in filter(None, map(parse_any, node.serving_ips)))
+
+
+async def follow_programs(
+    gates: Mapping[Gate, Callable[[], None]], nodes: Informer[Node], name: str, client: Client
+) -> None:
+    """Keep the gates and the Node's annotation up to date until cancelled. Each gate comes with what has it written."""
+    while True:
+        await asyncio.sleep(PROGRAMS_INTERVAL)
+        for gate, write in gates.items():
+            if await gate.find_programs():
+                write()
+        text = ports_in_use.encode({(protocol, port) for gate in gates for _, protocol, port in gate.in_use})
+        node = nodes.get(Key("", name))
+        if node is not None and node.metadata.annotations.get(ports_in_use.ANNOTATION, "") != text:
+            try:
+                await client.patch(
+                    resources.NODES, name, {"metadata": {"annotations": {ports_in_use.ANNOTATION: text or None}}}
+                )
+            except StatusError as error:
+                log.warning("the ports that programs of this host have cannot be published: %s", error)

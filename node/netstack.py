@@ -33,6 +33,7 @@ from kybern.tasks import supervise
 from node.dns.stack import DnsStack
 from node.dns.upstream import Forwarder
 from node.findings import on_node, see_log, warning
+from node.network.egress import EGRESS_TABLE, EgressGuard
 from node.network.informers import NetworkInformers
 from node.network.interface import PodNetwork
 from node.network.ipam import Address, parse_address, parse_any
@@ -123,8 +124,7 @@ class NetworkStack:
         # The address at which this node has reached its master.
         self._master: IPv4Address | None = None
         shared.on_service_change(self._on_service)
-        grace = config.cluster.node_grace_period
-        self._announcer = L2Announcer(settings, shared, self._network, client, clock, grace)
+        self._announcer = L2Announcer(settings, shared, self._network, client, clock, config.cluster.node_grace_period)
         self._checks = HealthCheckServer(settings.node, shared)
         self._ingress = ProxyLauncher(config, client, self._informers, clock, self._live)
         self._ingress.on_change = self._notify
@@ -151,23 +151,25 @@ class NetworkStack:
         self._proxier6 = None if routing6 is None else self._make_proxier(routing6, NoConntrack(), clock, settings.ipv6)
         self.proxiers = [*filter(None, (self.proxier, self._proxier6))]
         self._policies = self._informers.of(kinds.NETWORK_POLICIES)
-        table = Table("inet", POLICY_TABLE, HOOKS)
         self.policies = PolicyEnforcer(
             self._informers,
             self.pods,
-            table,
+            Table("inet", POLICY_TABLE, HOOKS),
             clock,
             settings.ipv6,
             self._problems,
             node=settings.node,
             by_cni=settings.by_cni,
+            dns=settings.dns,
         )
         self._cni = cni_wiring(config)
         self._sources: SourceGuard | None = None
         if not settings.by_cni:
             wired = self._network.known_addresses
             self._sources = SourceGuard(settings, wired, self.pods, namespaces, clock, self._problems)
-        enforcers: list[Enforcer] = [*self.proxiers, self.policies, *([self._sources] if self._sources else [])]
+        self._egress = EgressGuard(settings, self._live, self.pods, namespaces, self._hosts, clock)
+        shared.nodes.on_change(lambda _old, _new: self._egress.hosts_changed())
+        enforcers: list[Enforcer] = [*self.proxiers, self.policies, self._egress, *filter(None, [self._sources])]
         prepare = partial(docker_resolver.redirect, settings, self._problems)
         self._guarded = GuardedPodNetwork(
             self._cni or self._network, self.pods, enforcers, self._ports_changed, prepare
@@ -201,6 +203,12 @@ class NetworkStack:
             settings.node, shared, gate, flows, clock, self.pods, ipv6, reserved=reserved, problems=self._problems
         )
         return proxier
+
+    def _hosts(self) -> list[Address]:
+        """The addresses of nodes and masters."""
+        shared = self.informers
+        hosts = reserved_of(self.settings, shared.nodes.all(), shared.slices_of(API_SERVICE), None)
+        return [*hosts.nodes, *hosts.masters, *filter(None, [self._master])]
 
     def _was_in_use(self, protocol: str, port: int) -> bool:
         return any(gate.was_in_use(protocol, port) for gate in self._gates)
@@ -239,6 +247,7 @@ class NetworkStack:
                 self._announcer.pool_changed()
             for proxier in self.proxiers:
                 proxier.hosts_changed()
+            self._egress.loop.changed()
             current = await self._live.changed(current)
 
     def set_claim(self, *, held: bool, displaced: bool) -> None:
@@ -258,6 +267,7 @@ class NetworkStack:
         """Masters in a private network list addresses that mean nothing to a node that reaches them from outside."""
         if service != API_SERVICE:
             return
+        self._egress.hosts_changed()
         listed = [a for a in master_addresses(self.informers.slices_of(service)) if isinstance(a, IPv4Address)]
         master = self._master
         outside = master is not None and not is_private(master) and all(map(is_private, listed))
@@ -330,7 +340,7 @@ class NetworkStack:
         faults = [
             (reasons.SERVICE_RULES_STALE, "; ".join(p.loop.problem for p in self.proxiers if p.loop.problem), rules),
             (reasons.PERIMETER_RULES_STALE, self.perimeter.loop.problem or next(of_gates, ""), rules),
-            (reasons.POLICY_RULES_STALE, self.policies.loop.problem, rules),
+            (reasons.POLICY_RULES_STALE, self.policies.loop.problem or self._egress.loop.problem, rules),
             (reasons.ROUTES_STALE, self._reconciler.problem, see_log()),
             (reasons.TUNNEL_FAILED, self._network.tunnel_problem, tunnels),
             (reasons.CLUSTER_DNS_DOWN, self._dns.server.problem, listeners),
@@ -459,6 +469,7 @@ class NetworkStack:
             "health checks": self._checks.run,
             "cluster DNS and relays": self.sockets.run,
             "network policies": self.policies.run,
+            "egress guard": self._egress.run,
             "old flows of DNS": self._clear_dns_flows,
             "network settings": self._follow_settings,
             "ingress": self._ingress.run,
@@ -504,6 +515,7 @@ class NetworkStack:
             # The other tables' names begin with this one.
             f"{SERVICE_TABLE}\0".encode(): repair_services,
             POLICY_TABLE.encode(): self.policies.loop.repair,
+            EGRESS_TABLE.encode(): self._egress.loop.repair,
             SOURCE_TABLE.encode(): repair_sources,
         }
         return FirewallMonitor(repairs, repair_services)

@@ -14,6 +14,7 @@ import socket
 import sys
 from pathlib import Path
 
+from node.network.egress import EGRESS_TABLE
 from node.network.linux.links import BRIDGE, Links
 from node.network.linux.netlink import NetlinkError
 from node.network.linux.nft import NftCommand, Table
@@ -33,6 +34,7 @@ _NFT_TABLES = (
     *((family, SERVICE_TABLE) for family in ("ip", "ip6")),
     *((family, PORTS_TABLE) for family in ("ip", "ip6")),
     *((family, SOURCE_TABLE) for family in ("inet", "bridge")),
+    ("inet", EGRESS_TABLE),
     ("ip", REPLICATION_TABLE),
 )
 

@@ -21,6 +21,7 @@ from kybern.api.wellknown import LABEL_COMPOSE_PROJECT, NODE_LOCAL
 from kybern.key import Key
 from kybern.struct import replace as replace_view
 from node.network.ipam import Address, Network, parse_any
+from node.network.metadata import is_metadata
 
 # Services with the first label belong to another proxy. kube-proxy also skips those with the second.
 OTHER_PROXY = "service.kubernetes.io/service-proxy-name"
@@ -387,6 +388,8 @@ def _address_of(endpoint: Endpoint, family: str, problems: list[str]) -> Address
         problems.append(f"endpoint {text[:64]!r} is left out: it is not an {family} address")
     elif problem := ip.special_purpose(address):
         problems.append(f"endpoint {address} is left out: it {problem}")
+    elif is_metadata(address):
+        problems.append(f"endpoint {address} is left out: it is a cloud's metadata service")
     else:
         return address
     return None

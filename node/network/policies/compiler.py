@@ -5,7 +5,7 @@ chain. The chain returns what one of the pod's policies allows, and drops the re
 chain; pods that a rule admits are elements of a set, so that a pod that comes or goes changes elements and no rules.
 
 Every packet in a connection's original direction is checked, so a new policy also cuts open connections. Replies pass.
-Traffic between a pod and its own node is not forwarded, so it always passes, as Kubernetes requires.
+Traffic between a pod and its own node is not forwarded, so it passes, as Kubernetes requires (but see `sandboxes`).
 The Ingress proxies of other nodes count as pods (see `proxy_identity`).
 
 A policy that cannot be read, or exceeds its namespace's limits, still isolates its pods and allows nothing.
@@ -28,6 +28,7 @@ from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.key import Key
 from node.network.ipam import Address
 from node.network.linux.nft import Element, RulesetFragment
+from node.network.policies import sandboxes
 from node.network.policies.parser import (
     EGRESS,
     INGRESS,
@@ -50,6 +51,7 @@ T = TypeVar("T")
 POLICY_TABLE = "kybern-policies"
 HOOKS = {
     "forward": "{ type filter hook forward priority filter - 10; policy accept; }",
+    "input": "{ type filter hook input priority filter - 10; policy accept; }",
     # Before the perimeter and service routing choose a source address.
     "postrouting": "{ type nat hook postrouting priority 80; policy accept; }",
 }
@@ -73,6 +75,8 @@ BASE_RULES = RulesetFragment(
         EGRESS: "{ type ipv4_addr : verdict; }",
         PROXIED: "{ type ipv4_addr : verdict; }",
         "itself": "{ type ipv4_addr . ipv4_addr; }",
+        sandboxes.SANDBOXED: "{ type ipv4_addr : verdict; }",
+        sandboxes.RESOLVING: "{ type ipv4_addr; }",
     },
     {
         "forward": (
@@ -214,6 +218,7 @@ class _Compiler:
         elements: set[Element] = set()
         # For each policy, the chains that it is part of: their direction, and one of their pods.
         members: dict[Key, dict[str, tuple[str, PolicyPod]]] = defaultdict(dict)
+        sandboxing = {policy.key for policy in policies if sandboxes.makes_sandbox(policy.policy)}
         for (direction, _), (pod, isolating) in self._isolated(policies, local).items():
             # Names of ports mean the pod's own ports when it is asked, so pods that differ in them get two chains.
             names = pod.ports if direction == INGRESS else ()
@@ -223,6 +228,11 @@ class _Compiler:
                 members[key][chain] = (direction, pod)
             address = self._address(pod)
             elements |= {Element(direction, str(address), f"jump {chain}"), Element("itself", f"{address} . {address}")}
+            if direction == EGRESS and not sandboxing.isdisjoint(isolating):
+                elements.add(Element(sandboxes.SANDBOXED, str(address), f"jump {chain}"))
+                elements.update(
+                    [Element(sandboxes.RESOLVING, str(address))] if sandboxes.has_network(pod.labels) else ()
+                )
         for policy in policies:
             if policy.key in members and policy.key not in self._problems:
                 try:

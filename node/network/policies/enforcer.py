@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 from typing import TypeVar
 
 from kybern.api.records.ingress.proxy_labels import PROXY_NAMESPACE
@@ -31,6 +31,7 @@ from node.network.linux.commands import RoutingError, offload
 from node.network.linux.nft import NOTHING, RulesetFragment, Table
 from node.network.linux.nft_ipv6 import in_ipv6
 from node.network.local_pods import LocalPods
+from node.network.policies import sandboxes
 from node.network.policies.compiler import BASE_RULES, HOOKS, POLICY_TABLE, Cluster, PolicyPod, compile_policies
 from node.network.policies.parser import ParsedPolicy
 from node.network.policies.pods import PEER_PODS, PeerPod, of_local, of_peer
@@ -74,10 +75,12 @@ class PolicyEnforcer:
         *,
         node: str = "",
         by_cni: bool = False,
+        dns: IPv4Address | None = None,
     ) -> None:
-        """`ipv6` holds the IPv6 ranges of a dual-stack cluster, and `node` is this node's name."""
+        """`ipv6` holds the IPv6 ranges of a dual-stack cluster, `node` is this node's name, `dns` the cluster DNS."""
         self._name = node
         self._by_cni = by_cni
+        self._dns = dns
         self._ipv6 = ipv6
         self.loop = RuleSyncLoop("network policies", clock)
         self._tables: dict[Ipv6Ranges | None, Table] = {None: table}
@@ -171,6 +174,7 @@ class PolicyEnforcer:
         for ipv6, table in self._tables.items():
             # No namespace has this name.
             table.put("(frame)", _in_family(BASE_RULES, ipv6))
+            table.put("(input)", _in_family(sandboxes.input_rules(self._dns if ipv6 is None else None), ipv6))
             await table.apply(full=full)
 
     async def _compile_due(self) -> None:

@@ -146,6 +146,8 @@ class Node:
         self.ns = namespace
         self.name = name
         self.address = address
+        # The module that runs the stack.
+        self.driver = "tests.lab.network.driver"
         self._socket_path = str(folder / f"{name}.sock")
         self._log = folder / f"{name}.log"
         self._routing = routing
@@ -175,7 +177,7 @@ class Node:
                     *units.confinement("node", [ROOT]),
                     sys.executable,
                     "-m",
-                    "tests.lab.network.driver",
+                    self.driver,
                     self._socket_path,
                     str(objects),
                     self.name,

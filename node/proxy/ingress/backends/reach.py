@@ -13,6 +13,7 @@ from ipaddress import IPv4Network, ip_network
 from kybern.config.host_ports import reserved_host_ports
 from kybern.config.models import Cluster
 from kybern.key import Key
+from node.network import metadata
 from node.network.ipam import Address, Network
 from node.network.policies.compiler import PolicyPod
 from node.network.policies.parser import EGRESS, INGRESS, Interval, ParsedPolicy, Rule, contains, deciding, merged
@@ -22,7 +23,7 @@ from node.proxy.model import Target
 # Items in a namespace's policies that are read for one endpoint. Policies beyond them allow nothing.
 MAX_POLICY_ITEMS = 5000
 # What a host keeps to itself, and what its cloud tells it.
-_OFF_LIMITS = ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "100.100.100.200/32", "224.0.0.0/3")
+_OFF_LIMITS = ("0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/3", *metadata.NETWORKS)
 
 
 class Reach:
@@ -59,7 +60,7 @@ class Reach:
             # The proxy would pass a request to itself without end.
             return target.port not in self.hosts[target.address]
         if not self._is_pod(target.address):
-            return self._lets_out(client, target, None)
+            return not metadata.is_metadata(target.address) and self._lets_out(client, target, None)
         pod = self.pods.get(target.address)
         if pod is None:
             return not self.restricts(client, home)

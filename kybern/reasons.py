@@ -269,8 +269,8 @@ PUBLIC_ADDRESS_IGNORED = _reason("PublicAddressIgnored")
 ROUTE_MISSING = _reason("RouteMissing")
 # A tunnel that the node needs cannot be made.
 TUNNEL_FAILED = _reason("TunnelFailed")
-# Pods' traffic still crosses public addresses in clear text, because WireGuard is missing or blocked. It stops at the
-# next reboot.
+# Pods' traffic is clear text because WireGuard has stopped working. Or it still crosses public addresses, because
+# WireGuard is missing or blocked; that stops at the next reboot.
 POD_TRAFFIC_UNENCRYPTED = _reason("PodTrafficUnencrypted")
 # No interface has the node's address.
 NODE_ADDRESS_GONE = _reason("NodeAddressGone")

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 from kybern import reasons
@@ -46,7 +46,9 @@ from node.network.linux.host_addresses import HostAddresses
 from node.network.linux.monitor import LinkMonitor
 from node.network.linux.nft import NftCommand, Table
 from node.network.local_pods import LocalPods
+from node.network.overlay.handover import HANDOVER_TABLE, RouteHandover
 from node.network.overlay.pathfinder import PathFinder
+from node.network.overlay.paths import VXLAN
 from node.network.overlay.peers import is_private
 from node.network.overlay.publisher import Publisher
 from node.network.perimeter import Perimeter
@@ -60,6 +62,7 @@ from node.network.problems import ObjectProblems
 from node.network.reconciler import NetworkReconciler
 from node.network.settings import DNS_PORT, settings_of
 from node.network.source_guard import SOURCE_TABLE, SourceGuard
+from node.proxy import legacy
 from node.proxy.connections import Endpoints, pods_behind, try_endpoints
 from node.proxy.conntrack import Conntrack, ExpectedFlows, KernelConntrack, NoConntrack
 from node.proxy.health_checks import HealthCheckServer
@@ -119,6 +122,7 @@ class NetworkStack:
         self.paths = PathFinder(settings, self._network)
         self._reconciler = NetworkReconciler(settings, shared.nodes, self.paths, self._learn_tunnelled)
         self.paths.changed = self._reconciler.check
+        self._handover = RouteHandover(settings.pods, lambda: self.paths.plans, clock)
         self.perimeter = Perimeter(settings, self._live, shared.nodes, clock)
         self._publisher = Publisher(settings, shared.nodes, client, lambda: self._addresses.current or ())
         # The address at which this node has reached its master.
@@ -180,9 +184,10 @@ class NetworkStack:
             raise StartupError(f"upstream_dns: {error}") from error
         self.pod_servers = self._dns.pod_servers
         recorder = Recorder(store, settings, config.upstream_dns, self._live, self._informers, self.pods)
-        lists = (shared.synced, self.pods.synced)
         handover = Handover(config.data_dir, store) if outlives else None
-        self.sockets = AgentSockets(store, self._dns.server, loopback, recorder, handover, lists, namespaces.synced)
+        self.sockets = AgentSockets(
+            store, self._dns.server, loopback, recorder, handover, (shared.synced, self.pods.synced), namespaces.synced
+        )
 
     def _make_proxier(
         self, backend: RoutingBackend, flows: Conntrack, clock: Clock, ipv6: Ipv6Ranges | None
@@ -230,6 +235,22 @@ class NetworkStack:
     async def _run_pod_network(self) -> None:
         await self.perimeter.ready.wait()
         await self._reconciler.run()
+
+    async def _run_handover(self) -> None:
+        await self._reconciler.ready.wait()
+        await self._handover.run()
+
+    async def _wait_for_bound_connections(self) -> None:
+        """Legacy (0.6.0): see `node.proxy.legacy`."""
+
+        def report(ranges: set[IPv4Network]) -> None:
+            self.paths.bound = ranges
+            self._reconciler.check()
+
+        await self._reconciler.ready.wait()
+        bound = await legacy.find_bound([plan.peer.pods for plan in self.paths.plans if plan.path == VXLAN])
+        report(set(bound.values()))
+        await legacy.follow_bound(bound, report)
 
     async def _clear_dns_flows(self) -> None:
         await self.proxier.ready.wait()
@@ -368,8 +389,8 @@ class NetworkStack:
             found.append(Finding(reasons.NODE_ADDRESS_GONE, cause, on_node("see its addresses", "ip address")))
         if exposed := self.paths.exposed():
             cause = (
-                f"The node's pods talk to those of {several(exposed)} in clear text, over public addresses. "
-                "After a reboot they will not reach each other without WireGuard, unless pod_transport is vxlan."
+                f"The node's pods talk to those of {several(exposed)} in clear text, because WireGuard does not "
+                "work. Over public addresses that ends at a reboot, unless pod_transport is vxlan."
             )
             step = Next(
                 f"Allow UDP port {self.settings.wireguard_port} between these nodes, for WireGuard. On either",
@@ -453,10 +474,13 @@ class NetworkStack:
             self.proxier.set_tunnelled(self.perimeter.tunnelled)
         self._read_addresses()
         await self._load_inherited_ports()
+        self.paths.bound = None
         writers = {gate: proxier.loop.changed for gate, proxier in self._gates.items()}
         parts: dict[str, Callable[[], Awaitable[None]]] = {
             "perimeter": self.perimeter.run,
             "pod network": self._run_pod_network,
+            "connections from before WireGuard": self._run_handover,
+            "connections bound to VXLAN": self._wait_for_bound_connections,
             "link monitor": LinkMonitor(self._reconciler.check, self._read_addresses).run,
             "firewall monitor": self._firewall_monitor().run,
             "network events": self._events.run,
@@ -516,6 +540,7 @@ class NetworkStack:
             f"{SERVICE_TABLE}\0".encode(): repair_services,
             POLICY_TABLE.encode(): self.policies.loop.repair,
             EGRESS_TABLE.encode(): self._egress.loop.repair,
+            HANDOVER_TABLE.encode(): self._handover.loop.repair,
             SOURCE_TABLE.encode(): repair_sources,
         }
         return FirewallMonitor(repairs, repair_services)
@@ -542,6 +567,7 @@ class NetworkStack:
             self._sources.ports_changed(attached)
 
     def _learn_tunnelled(self) -> None:
+        self._handover.loop.changed()
         self.proxier.set_tunnelled(frozenset(plan.peer.address for plan in self.paths.plans if plan.tunnelled))
 
     async def close(self) -> None:

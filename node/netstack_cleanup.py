@@ -19,6 +19,7 @@ from node.network.linux.links import BRIDGE, Links
 from node.network.linux.netlink import NetlinkError
 from node.network.linux.nft import NftCommand, Table
 from node.network.linux.routes import RouteTable
+from node.network.overlay.handover import HANDOVER_TABLE
 from node.network.overlay.vxlan import VXLAN
 from node.network.overlay.wireguard import WIREGUARD
 from node.network.policies.compiler import POLICY_TABLE
@@ -35,6 +36,7 @@ _NFT_TABLES = (
     *((family, PORTS_TABLE) for family in ("ip", "ip6")),
     *((family, SOURCE_TABLE) for family in ("inet", "bridge")),
     ("inet", EGRESS_TABLE),
+    ("ip", HANDOVER_TABLE),
     ("ip", REPLICATION_TABLE),
 )
 

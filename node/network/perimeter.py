@@ -89,6 +89,8 @@ class _Family:
     services: Network
     trusted: Sequence[Network]
     source: Address | None
+    # The same within a tunnel.
+    gateway: Address | None
 
     @property
     def is_open(self) -> bool:
@@ -125,7 +127,7 @@ def compile_perimeter(
             parts.append({"prerouting": [f"{family.ip} saddr {family.pods} iifname != {_inside(WIREGUARD)} drop"]})
         if not family.is_open:
             parts += [_arrival_rules(settings, family), _forward_rules(settings, family)]
-            parts += [] if settings.by_cni else [_source_rules(family)]
+        parts += [] if settings.by_cni else [_source_rules(family)]
     for part in parts:
         for name, rules in part.items():
             chains.setdefault(name, []).extend(rules)
@@ -135,12 +137,13 @@ def compile_perimeter(
 def _families(settings: NetworkSettings, trusted: Sequence[Network], members: Members, host: Host) -> list[_Family]:
     trusted4, trusted6 = ([network for network in trusted if network.version == version] for version in (4, 6))
     address = settings.address if host.has_address else None
-    families = [_Family("ip", settings.pods, settings.services, trusted4, address)]
+    own = None if members.own is None else gateway_of(members.own).ip
+    families = [_Family("ip", settings.pods, settings.services, trusted4, address, own)]
     # Without dual stack, IPv6 forwarding is not ours.
     if (ipv6 := settings.ipv6) is not None:
         # Nodes do not publish IPv6 addresses.
-        gateway = None if members.own is None else ipv6.address(gateway_of(members.own).ip)
-        families.append(_Family("ip6", ipv6.pods, ipv6.services, trusted6, gateway))
+        gateway = None if own is None else ipv6.address(own)
+        families.append(_Family("ip6", ipv6.pods, ipv6.services, trusted6, gateway, gateway))
     return families
 
 
@@ -251,15 +254,18 @@ def _forward_rules(settings: NetworkSettings, family: _Family) -> dict[str, list
 
 def _source_rules(family: _Family) -> dict[str, list[str]]:
     """Other nodes admit this one by one address, and the kernel may choose any that the host has."""
-    ip, source = family.ip, family.source
+    ip, source, gateway = family.ip, family.source, family.gateway
     to_pod = f"{ip} daddr {family.pods} oifname != {{ lo, {BRIDGE} }}"
     return {
         "postrouting": [
             f"{to_pod} meta mark & {OUTSIDE_MARK:#x} != 0 goto {ip}-as-node",
             f"{to_pod} {ip} saddr != {family.pods} fib saddr type local goto {ip}-as-node",
+            # The other end would drop a trusted network's address, or one of a pod's further ranges.
+            f"oifname {WIREGUARD} {ip} saddr != {family.pods} goto {ip}-as-node",
         ],
         f"{ip}-as-node": [
-            f"oifname {{ {_TUNNELS} }} masquerade fully-random",
+            # A masqueraded connection would end when its path changes to the other tunnel.
+            f"oifname {{ {_TUNNELS} }} {f'snat {ip} to {gateway}' if gateway else 'masquerade'} fully-random",
             *([] if source is None else [f"{ip} saddr != {source} snat {ip} to {source} fully-random"]),
         ],
     }

@@ -39,6 +39,7 @@ _ACK = 0x4
 _DUMP = 0x300
 _TUPLE_ORIGINAL = 1
 _TUPLE_REPLY = 2
+_PROTOCOL_INFO = 4
 _ZONE = 18
 _FILTER = 25
 _TUPLE_IP = 1
@@ -52,6 +53,9 @@ _FILTER_ORIGINAL_FLAGS = 1
 _FILTER_REPLY_FLAGS = 2
 _FILTER_BY_DESTINATION = 1 << 1
 _FILTER_BY_PROTOCOL = 1 << 3
+_INFO_TCP = 1
+_TCP_STATE = 1
+_ESTABLISHED = b"\x03"
 _NESTED = 0x8000
 _TYPE_MASK = 0x3FFF
 _HEADER = struct.Struct("=IHHII")
@@ -66,6 +70,8 @@ class Flow(NamedTuple):
     endpoint: Target
     original: bytes
     client: Target
+    # Whether it is an established TCP connection whose source is translated.
+    is_passed_on: bool = False
 
 
 @dataclass
@@ -146,6 +152,16 @@ class KernelConntrack(Conntrack):
         if not expected:
             return 0
         return await asyncio.to_thread(_clear_stale, expected)
+
+
+def passed_on() -> list[Flow]:
+    """The established TCP connections whose source this host translates. Blocks.
+
+    Raises:
+        OSError: when the kernel refuses.
+    """
+    with Netlink(_NETLINK_NETFILTER) as netlink:
+        return [flow for flow in _flows(netlink, socket.IPPROTO_TCP) if flow.is_passed_on]
 
 
 def _clear_stale(expected: ExpectedFlows) -> int:
@@ -235,7 +251,9 @@ def _parse(data: bytes, protocol: int) -> Flow | None:
         return None
     zone = attributes.get(_ZONE)
     identity = _nested(_TUPLE_ORIGINAL, original) + (_attribute(_ZONE, zone) if zone else b"")
-    return Flow(sent[1], answered[0], identity, sent[0])
+    tcp = _attributes(_attributes(attributes.get(_PROTOCOL_INFO, b"")).get(_INFO_TCP, b""))
+    is_passed_on = tcp.get(_TCP_STATE) == _ESTABLISHED and answered[1] != sent[0]
+    return Flow(sent[1], answered[0], identity, sent[0], is_passed_on)
 
 
 def _tuple(data: bytes, number: int) -> tuple[Target, Target] | None:

@@ -55,13 +55,16 @@ def apply(root: Path = _ROOT) -> None:
                 log.info("set %s to %s", name.replace("/", "."), minimum)
 
 
-def apply_to_relay(link: str, root: Path = _ROOT) -> None:
+def apply_to_wireguard(link: str, root: Path = _ROOT) -> None:
     """A relay passes packets on by the link that they came by, and must not tell their senders of a shorter way.
 
+    WireGuard checks each packet's source itself, and a node's own address may be one (see overlay/handover.py).
+
     Raises:
-        OSError: when the setting cannot be written.
+        OSError: when a setting cannot be written.
     """
     (root / f"net/ipv4/conf/{link}/send_redirects").write_text("0", encoding="ascii")
+    (root / f"net/ipv4/conf/{link}/rp_filter").write_text("2", encoding="ascii")
 
 
 def apply_to_loopback(root: Path = _ROOT) -> None:

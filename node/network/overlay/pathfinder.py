@@ -7,7 +7,7 @@ import contextlib
 import logging
 import math
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 from typing import Protocol
@@ -74,6 +74,8 @@ class _Pair:
     current: Path | None = None
     # Whether an earlier agent has left it in clear text. That stays until WireGuard works, so an upgrade cuts nothing.
     inherited: bool = False
+    # Whether WireGuard has carried its traffic, under this agent or an earlier one.
+    was_encrypted: bool = False
     mtu: Mtu = field(default_factory=lambda: Mtu(0, 0))
     # Of the paths that are being tried.
     records: dict[Path, Record] = field(default_factory=dict)
@@ -103,6 +105,8 @@ class PathFinder:
         self.changed: Callable[[], None] = lambda: None
         # By the address of a master in its private network: another one at which it may be reached from here.
         self.aliases: Mapping[IPv4Address, IPv4Address] = {}
+        # Legacy (0.6.0): the ranges of the peers to which connections are bound to VXLAN's link; None if unknown.
+        self.bound: Collection[IPv4Network] | None = ()
         # What the pod network was last given.
         self.plans: Sequence[Plan] = ()
         self.own = Peer(settings.node, settings.pods, settings.address)
@@ -148,12 +152,12 @@ class PathFinder:
         return {pair.peer.name for pair in self._pairs.values() if pair.record.failed}
 
     def exposed(self) -> list[str]:
-        """The names of the peers whose pods are still reached in clear text over public addresses."""
+        """The names of the peers that are reached in clear text, over public addresses or in WireGuard's place."""
         return sorted(
             pair.peer.name
             for pair in self._pairs.values()
             if self._settings.transport == "auto"
-            and paths.is_public(self.own, pair.peer)
+            and (paths.is_public(self.own, pair.peer) or pair.was_encrypted)
             and pair.current in (paths.ROUTE, paths.VXLAN)
             and pair.record.streak > 0
             and (not self.own.has_wireguard or pair.records.get(paths.WIREGUARD, UNTRIED).failed)
@@ -205,6 +209,7 @@ class PathFinder:
             if peer.pods.network_address not in known and (left := survey.installed.get(peer.pods)) is not None:
                 # An earlier agent has found this out.
                 pair.current, pair.mtu, pair.inherited = left.path, Mtu(left.mtu, 0), not left.path.encrypted
+                pair.was_encrypted = left.path.encrypted
             if pair.peer != peer:
                 # The search starts again, so that a node that returns is not first found through a tunnel.
                 pair.records = {path: record for path, record in pair.records.items() if record.streak > 0}
@@ -222,6 +227,7 @@ class PathFinder:
                 relays,
                 relaying=relaying,
                 inherited=pair.inherited,
+                is_bound=pair.inherited and (self.bound is None or pair.peer.pods in self.bound),
             )
             if set(allowed) != set(pair.allowed) or allowed[:1] != pair.allowed[:1]:
                 pair.due = pair.due if pair.nonce else 0.0
@@ -271,7 +277,9 @@ class PathFinder:
     def _to_try(self, pair: _Pair) -> tuple[Path, ...]:
         if pair.current is None or not (self.own.answers and pair.peer.answers):
             return ()
-        tried = paths.to_try(pair.allowed, pair.current, pair.records, ready=pair.peer.ready)
+        tried = paths.to_try(
+            pair.allowed, pair.current, pair.records, ready=pair.peer.ready, was_encrypted=pair.was_encrypted
+        )
         return (*tried, pair.offered) if pair.offered in pair.allowed and pair.offered not in tried else tried
 
     def _leads(self, pair: _Pair) -> bool:
@@ -316,6 +324,7 @@ class PathFinder:
             return False
         if (largest := pair.answered.get(pair.current, -1)) >= 0:
             pair.mtu = pair.mtu.after(largest)
+            pair.was_encrypted |= pair.current.encrypted
         if self._leads(pair) and (choice := paths.choose(pair.allowed, pair.current, pair.records)) != pair.current:
             self._switch(pair, choice)
             return True
@@ -325,7 +334,11 @@ class PathFinder:
         redial = searching and len(before.endpoints) > 1 and pair.record.streak % _REDIAL_ROUNDS == 0
         if redial or self._plan(pair) != before:
             self.changed()
-        promising = any(0 < record.streak < paths.PROVEN_AFTER for record in pair.records.values())
+        # Clear text lasts no longer than WireGuard needs to prove itself again.
+        promising = any(
+            0 < record.streak < (paths.PROVEN_AGAIN_AFTER if record.relapsed and path.encrypted else paths.PROVEN_AFTER)
+            for path, record in pair.records.items()
+        )
         return searching or promising or 0 < pair.mtu.short < paths.SEARCH_ROUNDS
 
     # --- packets

@@ -85,6 +85,7 @@ def candidates(
     *,
     relaying: bool = False,
     inherited: bool = False,
+    is_bound: bool = False,
 ) -> tuple[Path, ...]:
     """The paths that are allowed, best first.
 
@@ -96,6 +97,7 @@ def candidates(
         relays: the nodes that could pass packets on, best first.
         relaying: whether one of the two relays for the other, which it does only within WireGuard.
         inherited: whether an earlier agent has left a path in clear text, which WireGuard has not replaced yet.
+        is_bound: whether connections are open that would end with a change of the path (see `legacy.py`).
     """
     probed = own.answers and peer.answers
     encrypts = probed and own.has_wireguard and peer.has_wireguard
@@ -111,7 +113,7 @@ def candidates(
     if not probed:
         # Legacy (0.2.0): its agents answer no probes, and take this path at their end.
         return tuple(clear[:1])
-    if encrypts and (relaying or (transport == "auto" and is_public(own, peer))):
+    if encrypts and (relaying or (transport == "auto" and (is_public(own, peer) or not is_bound))):
         return (WIREGUARD, *clear)
     return (*clear, WIREGUARD) if encrypts and transport == "auto" else tuple(clear)
 
@@ -162,10 +164,13 @@ class Record:
 UNTRIED = Record()
 
 
-def to_try(allowed: Sequence[Path], current: Path, records: Mapping[Path, Record], *, ready: bool) -> tuple[Path, ...]:
+def to_try(
+    allowed: Sequence[Path], current: Path, records: Mapping[Path, Record], *, ready: bool, was_encrypted: bool
+) -> tuple[Path, ...]:
     """The paths to probe: the one in use and better ones; if it has failed, one kind more every few rounds.
 
-    Trying a tunnel opens its port, so no more are opened for a peer that is down anyway.
+    Trying a tunnel opens its port, so no more are opened for a peer that is down anyway. `was_encrypted` says that
+    WireGuard has carried the pair's traffic. Otherwise it is only a first guess, which is given up as fast as any.
     """
     kinds = list(dict.fromkeys(path.kind for path in allowed))
     record = records.get(current, UNTRIED)
@@ -174,7 +179,7 @@ def to_try(allowed: Sequence[Path], current: Path, records: Mapping[Path, Record
         return (*(path for path in allowed if kinds.index(path.kind) < kinds.index(current.kind)), current)
     stage = -record.streak // FAILED_AFTER
     reach = kinds[: kinds.index(current.kind) + 1 + stage]
-    if allowed[0].encrypted and current.encrypted and -record.streak < _DOWNGRADE_AFTER:
+    if was_encrypted and current.encrypted and -record.streak < _DOWNGRADE_AFTER:
         reach = [kind for kind in reach if Path(kind).encrypted]
     relays = [path for path in allowed if path.via]
     first = (stage - 1) * _RELAYS_PER_ROUND

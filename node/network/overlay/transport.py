@@ -55,6 +55,11 @@ class Plan:
         """Whether the peer's network knows nothing of this node's pods."""
         return self.path is not None and self.path.kind is not Kind.ROUTE
 
+    @property
+    def replaces_route(self) -> bool:
+        """Whether WireGuard to the peer stands where a plain route could have been (see `handover.py`)."""
+        return bool(self.link) and not self.keepalive and not self.sealed
+
     def needs(self, kind: Kind) -> bool:
         """Whether such a path is in use or being tried."""
         return kind in self.trying or (self.path is not None and self.path.kind is kind)
@@ -88,7 +93,8 @@ def remotes_of(plans: Sequence[Plan]) -> list[Remote]:
         if plan.peer.key and (plan.needs(Kind.WIREGUARD) or pods.network_address in relayed):
             # Probes still try the direct way to a peer that is behind a relay.
             own = IPv4Network(pods.network_address) if plan.path is not None and plan.path.via else pods
-            ranges = frozenset((own, *relayed.get(pods.network_address, ())))
+            address = [IPv4Network(plan.peer.address)] if plan.replaces_route else []
+            ranges = frozenset((own, *address, *relayed.get(pods.network_address, ())))
             remotes.append(Remote(plan.peer.key, ranges, plan.endpoints, plan.keepalive))
     return remotes
 
@@ -197,7 +203,10 @@ class Transport:
         wanted: dict[Kind, Callable[[int], int]] = {}
         if behind := [plan.peer for plan in plans if plan.needs(Kind.VXLAN)]:
             wanted[Kind.VXLAN] = lambda mtu: self._vxlan.connect(pods, behind, mtu)
-        if any(plan.needs(Kind.WIREGUARD) or plan.needs(Kind.RELAY) for plan in plans):
+        # A VPN of the host that has had the port must find it free when it restarts, unless nothing else works.
+        is_needed = any(plan.path is not None and plan.path.encrypted for plan in plans)
+        is_tried = any(plan.needs(Kind.WIREGUARD) or plan.needs(Kind.RELAY) for plan in plans)
+        if is_needed or (is_tried and not self._wireguard.port_was_taken):
             wanted[Kind.WIREGUARD] = lambda mtu: self._wireguard.connect(pods, remotes_of(plans), mtu)
         links, failures = {}, {}
         for kind, connect in wanted.items():
@@ -210,9 +219,11 @@ class Transport:
     def tunnelled(self) -> frozenset[IPv4Address]:
         """The addresses of the nodes that a tunnel leads to, as an earlier agent may have left it.
 
-        Beside VXLAN, WireGuard's do not count: they may be those of a NAT, which strangers share.
+        Beside VXLAN, only WireGuard's neighbours count: other addresses may be those of a NAT, which strangers share.
         """
-        return self._wireguard.reached() if self._mode == "wireguard" else self._vxlan.reached()
+        if self._mode == "wireguard":
+            return self._wireguard.reached()
+        return self._vxlan.reached() | self._wireguard.neighbours()
 
 
 def _tunnel_of(path: Path) -> Kind:

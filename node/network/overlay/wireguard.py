@@ -104,6 +104,8 @@ class Wireguard:
 
     def __init__(self, port: int, key: Path, ipv6: Ipv6Ranges | None = None) -> None:
         """`port` is the UDP port of all nodes, `key` the file of this node's private key."""
+        # Whether another program had the port when the link was last to be made.
+        self.port_was_taken = False
         self._port = port
         self._key = key
         self._ipv6 = ipv6
@@ -124,6 +126,7 @@ class Wireguard:
         if shutil.which("wg") is None:
             raise OSError(errno.ENOENT, "WireGuard needs wg: install wireguard-tools")
         if not self._exists():
+            self._require_free_port()
             self._make()
         index = socket.if_nametoindex(WIREGUARD)
         gateway = gateway_of(pods).ip
@@ -135,7 +138,7 @@ class Wireguard:
             Request(f"raising {WIREGUARD} on UDP port {self._port}", RTM_NEWLINK, raised),
             Request(f"adding the address {IPv4Interface(gateway)}", RTM_NEWADDR, addressed, REPLACE),
         )
-        sysctl.apply_to_relay(WIREGUARD)
+        sysctl.apply_to_wireguard(WIREGUARD)
         return index
 
     def _configure(self, remotes: Collection[Remote]) -> None:
@@ -179,6 +182,11 @@ class Wireguard:
         """The addresses of the nodes behind the tunnel."""
         return frozenset(session.endpoint for session in self._read()[2].values() if session.endpoint)
 
+    def neighbours(self) -> frozenset[IPv4Address]:
+        """Those of them that may send from their own address too, and have answered."""
+        sessions = (session for session in self._read()[2].values() if session.handshake)
+        return frozenset(s.endpoint for s in sessions if s.endpoint and f"{s.endpoint}/32" in s.allowed)
+
     def holders(self) -> dict[IPv4Network, str]:
         """For each range, the key of the peer that gets its packets."""
         sessions = self._read()[2].items()
@@ -195,6 +203,17 @@ class Wireguard:
         except OSError:
             return False
         return True
+
+    def _require_free_port(self) -> None:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as trial:
+            try:
+                trial.bind(("", self._port))
+            except OSError as error:
+                if not self.port_was_taken:
+                    log.warning("another program has UDP port %d, which WireGuard needs", self._port)
+                self.port_was_taken = True
+                raise OSError(error.errno, f"WireGuard cannot have UDP port {self._port}: {error.strerror}") from error
+        self.port_was_taken = False
 
     def _make(self) -> None:
         info = {"attrs": [("IFLA_INFO_KIND", "wireguard")]}

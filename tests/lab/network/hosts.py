@@ -194,6 +194,10 @@ class Node:
         self._connection = socket.socket(socket.AF_UNIX)
         retry(lambda: self._connection.connect(self._socket_path), 60)  # type: ignore[union-attr]
 
+    def configure(self, **settings: Any) -> None:
+        """Have these settings of the cluster at the next start."""
+        self._cluster = self._cluster | settings
+
     def kill(self) -> None:
         """End the stack without a warning."""
         if self._process is not None:

@@ -33,11 +33,11 @@ def ip(host: Namespace, *commands: str) -> None:
 
 
 @contextlib.contextmanager
-def dropping(host: Namespace, family: str, *matches: str) -> Iterator[None]:
-    """The host forwards no such packets meanwhile."""
+def dropping(host: Namespace, family: str, *matches: str, hook: str = "forward") -> Iterator[None]:
+    """The host forwards no such packets meanwhile, or takes none at another hook."""
     table = f"{family} t{os.urandom(4).hex()}"
     rules = "".join(f"{match} drop; " for match in matches)
-    host.run("nft", f"table {table} {{ chain c {{ type filter hook forward priority 0; {rules}}}; }}")
+    host.run("nft", f"table {table} {{ chain c {{ type filter hook {hook} priority 0; {rules}}}; }}")
     try:
         yield
     finally:

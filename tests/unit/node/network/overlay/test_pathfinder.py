@@ -117,11 +117,19 @@ Steps = Callable[[Network], Awaitable[None]]
 
 
 def play(
-    folder: pathlib.Path, steps: Steps, size: int = 2, nat: Sequence[int] = (), mode: str = "auto", at: str = "10.0.0"
+    folder: pathlib.Path,
+    steps: Steps,
+    size: int = 2,
+    nat: Sequence[int] = (),
+    mode: str = "auto",
+    at: str = "10.0.0",
+    *,
+    wg: bool = True,
 ) -> None:
     async def main() -> None:
         network = Network(folder, size, nat, mode, at)
         for host in network.hosts:
+            host.peer = replace(host.peer, has_wireguard=wg)
             host.start()
         try:
             await steps(network)
@@ -144,6 +152,33 @@ def test_both_ends_leave_a_path_that_fails_one_way_and_return_to_it_later(tmp_pa
         assert network.path() == "vxlan"
         await asyncio.sleep(60)
         assert network.path() == "route"
+
+    play(tmp_path, steps, wg=False)
+
+
+def test_a_private_network_that_blocks_wireguard_gets_a_route_soon_and_no_finding(tmp_path: pathlib.Path) -> None:
+    async def steps(network: Network) -> None:
+        network.passes = lambda source, target, kind, size: kind is not Kind.WIREGUARD
+        await asyncio.sleep(7)
+        assert (network.path(), network.hosts[0].finder.exposed()) == ("route", [])
+        network.passes = lambda *_: True
+        await asyncio.sleep(10)
+        assert network.path() == "wireguard"
+
+    play(tmp_path, steps)
+
+
+def test_wireguard_outlasts_a_hiccup_and_returns_soon_after_an_outage(tmp_path: pathlib.Path) -> None:
+    async def steps(network: Network) -> None:
+        for seconds, path in ((15, "wireguard"), (40, "route")):
+            await asyncio.sleep(10)
+            network.passes = lambda source, target, kind, size: kind is not Kind.WIREGUARD
+            await asyncio.sleep(seconds)
+            assert network.path() == path
+            assert network.hosts[0].finder.exposed() == (["n1"] if path == "route" else [])
+            network.passes = lambda *_: True
+        await asyncio.sleep(20)
+        assert (network.path(), network.hosts[0].finder.exposed()) == ("wireguard", [])
 
     play(tmp_path, steps)
 
@@ -187,7 +222,7 @@ def test_a_lossy_path_does_not_flap(tmp_path: pathlib.Path) -> None:
         await asyncio.sleep(900)
         assert [path for _, path in network.hosts[0].history] == ["vxlan"]
 
-    play(tmp_path, steps)
+    play(tmp_path, steps, wg=False)
 
 
 def test_the_mtu_follows_the_path_down_and_up(tmp_path: pathlib.Path) -> None:
@@ -197,7 +232,7 @@ def test_the_mtu_follows_the_path_down_and_up(tmp_path: pathlib.Path) -> None:
             await asyncio.sleep(60)
             assert (network.path(), network.hosts[0].plans["n1"].mtu) == ("route", mtu)
 
-    play(tmp_path, steps)
+    play(tmp_path, steps, wg=False)
 
 
 @pytest.mark.parametrize(
@@ -242,7 +277,7 @@ def test_the_one_node_that_reaches_both_relays_within_wireguard(tmp_path: pathli
             await asyncio.sleep(45)
             for other in {*range(8)} - {hidden, relay}:
                 assert (network.path(hidden, other), network.path(relay, other)) == (f"n{relay}", "wireguard")
-        assert network.path(1, 2) == "route"
+        assert network.path(1, 2) == "wireguard"
 
     play(tmp_path, steps, size=8, nat=[hidden])
 
@@ -251,9 +286,9 @@ def test_forged_and_replayed_probes_change_nothing(tmp_path: pathlib.Path) -> No
     async def steps(network: Network) -> None:
         await asyncio.sleep(10)
         recorded = [*network.sent]
-        network.passes = lambda source, target, kind, size: kind is Kind.WIREGUARD
-        await asyncio.sleep(20)
-        assert network.path() == "wireguard"
+        network.passes = lambda source, target, kind, size: kind is Kind.ROUTE
+        await asyncio.sleep(40)
+        assert network.path() == "route"
         for _ in range(300):
             # Answers to the newest questions, without the secret.
             asked = [(source, probes.decode(payload)) for source, _, payload in network.sent[-8:]]
@@ -265,7 +300,7 @@ def test_forged_and_replayed_probes_change_nothing(tmp_path: pathlib.Path) -> No
                 network.hosts[target].receive(payload)
                 network.hosts[target].receive(payload[: random.randrange(60)])
             await asyncio.sleep(0.4)
-            assert network.path() == "wireguard"
+            assert network.path() == "route"
 
     play(tmp_path, steps)
 

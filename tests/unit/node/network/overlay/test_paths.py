@@ -30,8 +30,8 @@ LINK, ROUTED, NONE = 7, Reachability.ROUTED, Reachability.NONE
 @pytest.mark.parametrize(
     ("transport", "peer", "way", "expected"),
     [
-        ("auto", NEAR, LINK, "ROUTE VXLAN WIREGUARD"),
-        ("auto", NEAR, ROUTED, "VXLAN WIREGUARD"),
+        ("auto", NEAR, LINK, "WIREGUARD ROUTE VXLAN"),
+        ("auto", NEAR, ROUTED, "WIREGUARD VXLAN"),
         ("auto", replace(NEAR, has_wireguard=False), LINK, "ROUTE VXLAN"),
         ("auto", PUBLIC, ROUTED, "WIREGUARD"),
         ("auto", replace(PUBLIC, has_wireguard=False), LINK, "WIREGUARD"),

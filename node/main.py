@@ -218,6 +218,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
                 service.pages.add_metrics("metrics", network.stack.proxy_metrics)
                 service.proxy_stats = network.stack.proxy_stats
                 service.connect = network.stack.connect
+                service.published = network.stack.published
                 service.access_log = network.stack.access_log
                 proxies.has_stopped = network.stack.proxy_has_stopped
                 to_proxies = ProxiesClient(AgentDialer(config.tls, to_peers.open), informers.of(kinds.NODES).all)

@@ -17,7 +17,7 @@ from node.network.linux.netlink import in_namespace
 from node.proxy.published.obstacles import examine
 from tests.lab.network.dual_stack import CLUSTER, second
 from tests.lab.network.host_ports import pod_document
-from tests.lab.network.hosts import ECHO_PORT, NETWORK, Lab, Namespace, Node, lab, node_document, retry
+from tests.lab.network.hosts import ECHO_PORT, NETWORK, ROOT, Lab, Namespace, Node, lab, node_document, retry
 from tests.lab.network.routed import OUTSIDE, WEB, Services
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
@@ -240,6 +240,20 @@ def test_a_program_that_restarts_gets_its_port_back(network: Lab) -> None:
     n1.ns.serve("host", 2222)
     assert network.outside.ask(n1.address, 2222) == f"host {OUTSIDE}"
     n1.ns.silence()
+
+
+def test_the_upgrade_learns_of_listeners_served_ports_and_restricting_rules(network: Lab, firewall: Firewall) -> None:
+    n1 = network.nodes[0]
+    publish(network)
+    firewall.add("accept", "tcp", 80)
+    firewall.add("accept", "tcp", 81, OUTSIDE)
+    firewall.add("drop", "udp", 82)
+    with n1.ns.socket(socket.SOCK_DGRAM, (n1.address, 83)):
+        lines = n1.ns.run("bash", str(ROOT / "kybern/admin/fleet/upgrades/upgrade_conditions.sh")).splitlines()
+    holds = {line.removeprefix("holds ") for line in lines}
+    assert {f"listens/udp/83/{n1.address}", f"serves/tcp/{NODE_PORT}", f"serves/udp/{HOST_PORT}"} <= holds
+    assert {each for each in holds if each.startswith("restricts/")} >= {"restricts/81", "restricts/82"}
+    assert "restricts/80" not in holds
 
 
 def as_before_the_upgrade(node: Node, folder: Path) -> None:

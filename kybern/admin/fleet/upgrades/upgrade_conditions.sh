@@ -35,3 +35,23 @@ holds proxy grep -Ei "^(export )?https?_proxy=[\"']?\w" /etc/environment
 holds firewall has_firewall
 holds swarm-live-restore has_swarm_with_live_restore
 holds stacked-crun has_container_stacked_with_crun
+
+# Legacy (0.6.0): network_conditions.py compares these with the published ports.
+listeners() { ss -Hlntu | awk '{ port = $5; sub(/.*:/, "", port); sub(/(%.*)?:[0-9]+$/, "", $5); print $1 "/" port "/" $5 }'; }
+served_on_all_addresses() {
+  iptables-save -t nat | sed -n 's/^-A KYB-NP-.*-p \([a-z]*\) .*--dport \([0-9]*\) .*/\1\/\2/p'
+  nft list map ip kybern node-ports | grep -oE '(tcp|udp|sctp) \. [0-9]+' | sed 's| \. |/|'
+}
+# The ports and ranges of the input rules, except of those that accept everybody.
+restricted_ports() {
+  {
+    iptables-save -t filter | grep -viE '^-A (KYB-|DOCKER|ufw-(before|after)|\S*(output|forward))' | sed 's/--dports\? /dport /'
+    nft list ruleset | awk '/^table/ { own = $3 ~ /^kybern/ || ($2 != "inet" && $3 ~ /^(filter|nat)$/) } !own'
+  } | awk '!/ (-j ACCEPT|accept)/ || / (-s|-i|saddr|iif|iifname) /' |
+    grep -oE 'dport (\{[^}]*\}|[0-9,:-]+)' | grep -oE '[0-9]+([:-][0-9]+)?' | tr : -
+}
+{
+  listeners | sed 's|^|holds listens/|'
+  served_on_all_addresses | sed 's|^|holds serves/|'
+  restricted_ports | sed 's|^|holds restricts/|'
+} 2>/dev/null | sort -u

@@ -108,10 +108,10 @@ def measure_transport(transport: str, seconds: int, rounds: int) -> None:
         (a, _), (_, _), (c, c_address) = network_lab.pod("a", n1), network_lab.pod("b", n1), network_lab.pod("c", n2)
         retry(lambda: a.ask(c_address, ECHO_PORT), 60)
         plain = plain_pair(network_lab)
-        if transport == "auto":
+        if transport == "direct":
             b, b_address = network_lab.pods["b"]
             compare("one_node", Way(a, b, b_address), plain, seconds, rounds)
-        name = {"auto": "route"}.get(transport, transport)
+        name = {"direct": "route"}.get(transport, transport)
         compare(f"across_nodes.{name}", Way(a, c, c_address), plain, seconds, rounds)
 
 
@@ -131,7 +131,7 @@ def main() -> None:
     if os.geteuid() != 0:
         sys.exit("bench.network: network namespaces need root")
     require("iperf3", "ip", "nsenter", "iptables-restore", "nft", "wg")
-    for transport in ("auto", "vxlan", "wireguard"):
+    for transport in ("direct", "vxlan", "wireguard"):
         measure_transport(transport, arguments.seconds, arguments.rounds)
 
 

@@ -475,7 +475,7 @@ class NetworkStack:
         self._read_addresses()
         await self._load_inherited_ports()
         self.paths.bound = None
-        writers = {gate: proxier.loop.changed for gate, proxier in self._gates.items()}
+        writers = {gate: proxier.programs_changed for gate, proxier in self._gates.items()}
         parts: dict[str, Callable[[], Awaitable[None]]] = {
             "perimeter": self.perimeter.run,
             "pod network": self._run_pod_network,

@@ -103,6 +103,12 @@ class Proxier:
         self._hosts_changed = True
         self.loop.changed()
 
+    def programs_changed(self) -> None:
+        """A program of the host has taken a published port or given it up. Its UDP clients would stay untranslated."""
+        for key, routes in self._routes.items():
+            self._note_flows(key, (), tuple(route for route in routes if route.has_external))
+        self.loop.changed()
+
     def set_tunnelled(self, nodes: frozenset[IPv4Address]) -> None:
         """Say which nodes' pods are behind a tunnel.
 

@@ -83,7 +83,7 @@ def test_requests_find_their_service_by_host_and_path(network: Lab) -> None:
         _check_routes(network, n1.address)
         _check_certificates(network, n1.address)
         _check_gateways(network, n1.address)
-        assert n1.ns.run("curl", "-s", "-H", "Host: shop.example", "http://[::1]/").startswith("web /")
+        assert n1.ns.run("curl", "-sk", "-H", "Host: shop.example", "https://[::1]/").startswith("web /")
         _check_restart(network)
     finally:
         for server in servers:
@@ -179,7 +179,7 @@ def _check_restart(network: Lab) -> None:
         return {word for word in n1.ns.run("ss", "-Hltne", "sport = :80").split() if word.startswith("ino:")}
 
     def get() -> str:
-        return _curl(network, "-H", "Host: shop.example", f"http://{n1.address}/")
+        return _curl(network, "-H", "Host: shop.example", f"https://{n1.address}/")
 
     before = listening()
     n1.kill()

@@ -69,7 +69,7 @@ def test_all_pods_exchange_large_packets(world: World) -> None:
     until(lambda: world["p1"].paths()["h1"] == ("wireguard", 1390))
     for node in world.nodes:
         until(lambda: not node.steps())  # noqa: B023 - called here
-    world.carries(world["p1"], world["p2"], "vxlan", 1400)
+    world.carries(world["p1"], world["p2"], "wireguard", 1390)
 
 
 def test_nothing_crosses_a_nat_in_the_clear(world: World) -> None:

@@ -1,4 +1,4 @@
-"""Two nodes on one link of a provider that drops what it does not know. Nothing is set by hand."""
+"""Two nodes on one link of a provider that drops WireGuard, and what it does not know. Nothing is set by hand."""
 
 from __future__ import annotations
 
@@ -22,6 +22,11 @@ SOURCE_CHECK = ("ip saddr != 10.0.0.0/24", "ip daddr != 10.0.0.0/24", "ether typ
 
 class Provider(Sites):
     private: Namespace
+    closed: contextlib.ExitStack
+
+    def close_wireguard(self) -> None:
+        for switch in (self.private, self.internet):
+            self.closed.enter_context(dropping(switch, "bridge", "udp dport 51820"))
 
 
 @pytest.fixture(scope="module")
@@ -33,8 +38,10 @@ def provider(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Provider]:
             sites.plug(node.ns, "eth0", sites.internet, f"{INTERNET}.1{number}/24")
             sites.plug(node.ns, "eth1", sites.private, f"{node.address}/24")
         sites.put("services", service_document("kubernetes", "10.96.0.1"))
-        sites.start()
-        yield sites
+        with contextlib.ExitStack() as sites.closed:
+            sites.close_wireguard()
+            sites.start()
+            yield sites
 
 
 def test_source_checks_lead_to_vxlan_with_the_mtu_of_the_path_and_back_to_routes(provider: Provider) -> None:
@@ -68,13 +75,11 @@ def test_source_checks_lead_to_vxlan_with_the_mtu_of_the_path_and_back_to_routes
 def test_wireguard_replaces_a_closed_vxlan_port_and_a_finding_names_both(provider: Provider) -> None:
     n1, n2 = provider.nodes
     with dropping(provider.private, "bridge", *SOURCE_CHECK, "udp dport 4789"):
-        with (
-            dropping(provider.private, "bridge", "udp dport 51820"),
-            dropping(provider.internet, "bridge", "udp dport 51820"),
-        ):
-            until(lambda: any(s.startswith("PodNetworkBroken") and "4789" in s and "51820" in s for s in n1.steps()))
+        until(lambda: any(s.startswith("PodNetworkBroken") and "4789" in s and "51820" in s for s in n1.steps()))
+        provider.closed.close()
         provider.carries(n1, n2, "wireguard", 1440)
         until(lambda: not n1.steps())
+    provider.close_wireguard()
 
 
 def test_a_host_without_arp_is_reached_through_a_tunnel(provider: Provider) -> None:

@@ -60,6 +60,8 @@ def test_a_udp_client_that_was_there_before_the_node_port(services: Services, ne
     try:
         assert network.outside.ask(address, 30085, udp=True, source=5557).startswith("the")
         services.put("web", WEB, ["c"], node_port=30085)
+        assert network.outside.ask(address, 30085, udp=True, source=5557).startswith("the")
+        network.nodes[0].ns.silence()
         retry(lambda: network.outside.ask(address, 30085, udp=True, source=5557).startswith("c "))
     finally:
         network.nodes[0].ns.silence()

@@ -36,7 +36,7 @@ from node.findings import on_node, see_log, warning
 from node.network.egress import EGRESS_TABLE, EgressGuard
 from node.network.informers import NetworkInformers
 from node.network.interface import PodNetwork
-from node.network.ipam import Address, parse_address, parse_any
+from node.network.ipam import Address, Network, parse_address, parse_any
 from node.network.l2_announcer import L2Announcer
 from node.network.linux import sysctl
 from node.network.linux.commands import RoutingError, run_tool
@@ -221,7 +221,7 @@ class NetworkStack:
     def _own_addresses(self) -> list[Address]:
         """The host's addresses, without those that it has for Services."""
         settings = self.settings
-        virtual = (settings.services, *settings.balancers, *settings.balancers_v6)
+        virtual: list[Network] = [settings.services, *settings.balancers, *settings.balancers_v6]
         return [a for a in self._addresses.current or () if not any(a in network for network in virtual)]
 
     async def _load_inherited_ports(self) -> None:

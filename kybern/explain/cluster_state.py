@@ -231,7 +231,7 @@ class ClusterState:
         """The objects that match; none when the user may not see them (`may_find`)."""
         question = Find(resource, namespace, labels, fields)
         answer = self._answer(question)
-        if answer is None or isinstance(answer, Unavailable | bytes | Mapping | Evidence):
+        if answer is None or isinstance(answer, Unavailable | bytes | Mapping | Evidence | PortStates):
             return ()
         return self._read(question, view, [a for a in answer if isinstance(a, bytes)])
 
@@ -276,7 +276,7 @@ class ClusterState:
 
     def _lines(self, question: Tail) -> tuple[str, ...]:
         answer = self._answer(question)
-        if answer is None or isinstance(answer, Unavailable | bytes | Mapping | Evidence):
+        if answer is None or isinstance(answer, Unavailable | bytes | Mapping | Evidence | PortStates):
             return ()
         return tuple(line for line in answer if isinstance(line, str))
 

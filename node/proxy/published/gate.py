@@ -148,7 +148,7 @@ def in_use_elsewhere(nodes: Informer[Node], own: str) -> Iterator[tuple[Address,
     """The published ports that the other nodes leave to programs of their hosts."""
     for node in (node for node in nodes.all() if node.name != own):
         for protocol, port in ports_in_use.ports_of(node.metadata.annotations):
-            yield from ((address, protocol, port) for address in filter(None, map(parse_any, node.serving_ips)))
+            yield from ((address, protocol, port) for text in node.serving_ips if (address := parse_any(text)))
 
 
 async def follow_programs(

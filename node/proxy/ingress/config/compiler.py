@@ -19,8 +19,8 @@ from kybern.key import Key
 from node.proxy.ingress.backends import holding
 from node.proxy.ingress.backends.reach import Reach
 from node.proxy.ingress.backends.services import Services, section
-from node.proxy.ingress.config import access_log, acme, redirects, requests
-from node.proxy.ingress.config.annotations import error_pages, regexes
+from node.proxy.ingress.config import access_log, acme, requests
+from node.proxy.ingress.config.annotations import error_pages, redirects, regexes
 from node.proxy.ingress.config.annotations.auth import Authentication, Surroundings
 from node.proxy.ingress.config.annotations.limits import LimitTables
 from node.proxy.ingress.config.certificates import compile_certificates

@@ -36,11 +36,11 @@ from node.proxy.ingress.config import sites
 from node.proxy.ingress.config.access_log import AccessLogs
 from node.proxy.ingress.config.annotations import nginx
 from node.proxy.ingress.config.annotations.limits import LimitTables
+from node.proxy.ingress.config.annotations.redirects import REDIRECTABLE, TO_HTTPS
 from node.proxy.ingress.config.annotations.text import FRAMING, literal
 from node.proxy.ingress.config.certificates import CertificateClaim
 from node.proxy.ingress.config.forwarding import FORWARDED, SECURE
 from node.proxy.ingress.config.ownership import Budget, Claim, Problems, Source, Stage
-from node.proxy.ingress.config.redirects import REDIRECTABLE, TO_HTTPS
 from node.proxy.ingress.config.requests import ODD_HEADER
 
 _MILLISECONDS = {"h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}

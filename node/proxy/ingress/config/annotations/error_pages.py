@@ -10,10 +10,10 @@ from collections.abc import Iterator, Mapping
 from kybern import reasons
 from kybern.api.records.ingress import ingress_annotations
 from kybern.api.records.ingress.ingress_annotations import ERROR_PAGE, MAINTENANCE, MAINTENANCE_EXCEPT, MAX_PAGE_BYTES
+from node.proxy.ingress.config.annotations.redirects import IS_CHALLENGE
 from node.proxy.ingress.config.annotations.text import digest
 from node.proxy.ingress.config.forwarding import CLIENT
 from node.proxy.ingress.config.ownership import Problems, Source
-from node.proxy.ingress.config.redirects import IS_CHALLENGE
 
 # Answers with the backend's page.
 UNAVAILABLE = "http-request deny deny_status 503"

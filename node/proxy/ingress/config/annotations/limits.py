@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from node.network.ipam import Address
 from node.proxy.ingress.backends.services import section
 from node.proxy.ingress.config.annotations.nginx import Limits
+from node.proxy.ingress.config.annotations.redirects import IS_CHALLENGE
 from node.proxy.ingress.config.annotations.text import digest
 from node.proxy.ingress.config.forwarding import CLIENT
 from node.proxy.ingress.config.ownership import Source
-from node.proxy.ingress.config.redirects import IS_CHALLENGE
 
 # The tables of a namespace share these entries. A full table forgets the clients that came longest ago.
 MAX_CLIENTS_PER_NAMESPACE = 100_000

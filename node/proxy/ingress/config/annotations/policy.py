@@ -10,8 +10,7 @@ from kybern.api.records.ingress.ingress_annotations import PASSWORD_EXCEPT
 from kybern.api.types.ingresses import IGNORED, BackendPort, Ingress
 from kybern.key import Key
 from node.proxy.ingress.backends.services import Services
-from node.proxy.ingress.config import redirects
-from node.proxy.ingress.config.annotations import directives, nginx, responses
+from node.proxy.ingress.config.annotations import directives, nginx, redirects, responses
 from node.proxy.ingress.config.annotations.auth import Authentication
 from node.proxy.ingress.config.annotations.error_pages import SitePage
 from node.proxy.ingress.config.annotations.limits import LimitTables

@@ -61,12 +61,16 @@ def _findings(states: Iterable[PortState]) -> Iterator[Finding]:
             alike[state.port, state.protocol, False, state.has_rule, state.opening_command].append(state.node)
     for (number, protocol, in_use, has_rule, command), unsorted in sorted(alike.items()):
         names, port = sorted(unsorted), f"port {number}/{protocol}"
-        nodes, there = (f"node {names[0]}", "there") if len(names) == 1 else (f"nodes {several(names)}", "on each")
+        nodes, there = (f"node {names[0]}", "that node") if len(names) == 1 else (f"nodes {several(names)}", "each")
         if in_use:
             reason, cause = reasons.PUBLISHED_PORT_IN_USE, f"A program of the host keeps {port} on {nodes}."
-            step = Next("Publish another port, or stop that program", f"sudo ss -tulpn 'sport = {number}'", names[0])
+            step = Next(
+                f"Publish another port, or stop that program. On node {names[0]}, this names it",
+                f"sudo ss -tulpn 'sport = {number}'",
+                names[0],
+            )
         else:
             reason, cause = reasons.PUBLISHED_PORT_CLOSED, f"The host's firewall closes {port} on {nodes}."
             first = "remove the rule that closes the port, and " if has_rule else ""
-            step = Next(f"To let visitors in, {first}run this {there}", command, names[0])
+            step = Next(f"To let visitors in, {first}run this on {there}", command, names[0])
         yield Finding(reason, cause, step, severity=Severity.WARNING)

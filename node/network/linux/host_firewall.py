@@ -16,7 +16,8 @@ from kybern.formatting import argument
 from node.network.linux.input_rules import Outcome, Visit, iptables_outcome, nftables_outcomes
 
 # How the names of our own tables and chains begin.
-_OWN_TABLES, _OWN_CHAINS = "kybern", "KYB-"
+_OWN_TABLES = "kybern"
+_OWN_CHAINS = "KYB-"
 _COUNTERS = re.compile(r" \[\d+:\d+\]$|^#.*$", re.MULTILINE)
 
 

@@ -191,9 +191,10 @@ class Machine:
             del words[:4]
             return None
         if kind == "mark":
+            is_negated = words[0] == "!" and bool(words.pop(0))
             assert words.pop(0) == "--mark"
             value, mask = (int(part, 16) for part in words.pop(0).split("/"))
-            return lambda p: p.mark & mask == value
+            return lambda p: (p.mark & mask == value) != is_negated
         if kind == "recent":
             return self._recent(rule, words)
         if kind == "conntrack":

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 from kybern import reasons
@@ -33,9 +33,10 @@ from kybern.tasks import supervise
 from node.dns.stack import DnsStack
 from node.dns.upstream import Forwarder
 from node.findings import on_node, see_log, warning
+from node.network.egress import EGRESS_TABLE, EgressGuard
 from node.network.informers import NetworkInformers
 from node.network.interface import PodNetwork
-from node.network.ipam import parse_address, parse_any
+from node.network.ipam import Address, Network, parse_address, parse_any
 from node.network.l2_announcer import L2Announcer
 from node.network.linux import sysctl
 from node.network.linux.commands import RoutingError, run_tool
@@ -43,9 +44,11 @@ from node.network.linux.fd_store import FdStore
 from node.network.linux.firewall_monitor import FirewallMonitor
 from node.network.linux.host_addresses import HostAddresses
 from node.network.linux.monitor import LinkMonitor
-from node.network.linux.nft import Table
+from node.network.linux.nft import NftCommand, Table
 from node.network.local_pods import LocalPods
+from node.network.overlay.handover import HANDOVER_TABLE, RouteHandover
 from node.network.overlay.pathfinder import PathFinder
+from node.network.overlay.paths import VXLAN
 from node.network.overlay.peers import is_private
 from node.network.overlay.publisher import Publisher
 from node.network.perimeter import Perimeter
@@ -59,6 +62,7 @@ from node.network.problems import ObjectProblems
 from node.network.reconciler import NetworkReconciler
 from node.network.settings import DNS_PORT, settings_of
 from node.network.source_guard import SOURCE_TABLE, SourceGuard
+from node.proxy import legacy
 from node.proxy.connections import Endpoints, pods_behind, try_endpoints
 from node.proxy.conntrack import Conntrack, ExpectedFlows, KernelConntrack, NoConntrack
 from node.proxy.health_checks import HealthCheckServer
@@ -70,6 +74,9 @@ from node.proxy.loopback_relays import PodRelays, ServiceRelays
 from node.proxy.model import Target
 from node.proxy.nftables import SERVICE_TABLE, NftablesRouting, ipv6_routing
 from node.proxy.proxier import Proxier
+from node.proxy.published import obstacles
+from node.proxy.published.gate import Gate, follow_programs, in_use_elsewhere
+from node.proxy.published.rules import PORTS_TABLE
 from node.proxy.reserved import Reserved, reserved_of
 from node.proxy.rules import PREFIX
 from node.standby.handover import Handover
@@ -115,15 +122,14 @@ class NetworkStack:
         self.paths = PathFinder(settings, self._network)
         self._reconciler = NetworkReconciler(settings, shared.nodes, self.paths, self._learn_tunnelled)
         self.paths.changed = self._reconciler.check
+        self._handover = RouteHandover(settings.pods, lambda: self.paths.plans, clock)
         self.perimeter = Perimeter(settings, self._live, shared.nodes, clock)
         self._publisher = Publisher(settings, shared.nodes, client, lambda: self._addresses.current or ())
         # The address at which this node has reached its master.
         self._master: IPv4Address | None = None
         shared.on_service_change(self._on_service)
-        grace = config.cluster.node_grace_period
-        self._announcer = L2Announcer(settings, shared, self._network, client, clock, grace)
+        self._announcer = L2Announcer(settings, shared, self._network, client, clock, config.cluster.node_grace_period)
         self._checks = HealthCheckServer(settings.node, shared)
-        self._needs_haproxy = config.ingress is not None
         self._ingress = ProxyLauncher(config, client, self._informers, clock, self._live)
         self._ingress.on_change = self._notify
         self.proxy_metrics, self.proxy_stats = self._ingress.metrics, self._ingress.stats
@@ -135,36 +141,39 @@ class NetworkStack:
         namespaces = self._informers.of(kinds.NAMESPACES)
         relays = (PodRelays(self.pods, settings.ipv6), ServiceRelays(shared.services, namespaces, settings.address))
         store = FdStore()
-        loopback = [LoopbackPorts(source, self._problems, reserved, store) for source in relays]
+        loopback = [LoopbackPorts(source, self._problems, reserved, store, self._was_in_use) for source in relays]
         # Called when `address_problem` or `proxy_problem` may have changed.
         self.on_change: Callable[[], None] = lambda: None
         listening = parse_any(config.agent_address.rpartition(":")[0].strip("[]"))
         virtual = (settings.pods, settings.services, *settings.balancers)
         self._addresses = HostAddresses(settings.address, listening, virtual)
-        self._uses_nftables = config.service_routing == "nftables"
-        routing = NftablesRouting(settings) if self._uses_nftables else IptablesRouting(settings)
+        routing = NftablesRouting(settings) if config.service_routing == "nftables" else IptablesRouting(settings)
+        self._client, self._config = client, config
+        self._gates: dict[Gate, Proxier] = {}
         self.proxier = self._make_proxier(routing, KernelConntrack(), clock, None)
         routing6 = ipv6_routing(settings)
         self._proxier6 = None if routing6 is None else self._make_proxier(routing6, NoConntrack(), clock, settings.ipv6)
         self.proxiers = [*filter(None, (self.proxier, self._proxier6))]
         self._policies = self._informers.of(kinds.NETWORK_POLICIES)
-        table = Table("inet", POLICY_TABLE, HOOKS)
         self.policies = PolicyEnforcer(
             self._informers,
             self.pods,
-            table,
+            Table("inet", POLICY_TABLE, HOOKS),
             clock,
             settings.ipv6,
             self._problems,
             node=settings.node,
             by_cni=settings.by_cni,
+            dns=settings.dns,
         )
         self._cni = cni_wiring(config)
         self._sources: SourceGuard | None = None
         if not settings.by_cni:
             wired = self._network.known_addresses
             self._sources = SourceGuard(settings, wired, self.pods, namespaces, clock, self._problems)
-        enforcers: list[Enforcer] = [*self.proxiers, self.policies, *([self._sources] if self._sources else [])]
+        self._egress = EgressGuard(settings, self._live, self.pods, namespaces, self._hosts, clock)
+        shared.nodes.on_change(lambda _old, _new: self._egress.hosts_changed())
+        enforcers: list[Enforcer] = [*self.proxiers, self.policies, self._egress, *filter(None, [self._sources])]
         prepare = partial(docker_resolver.redirect, settings, self._problems)
         self._guarded = GuardedPodNetwork(
             self._cni or self._network, self.pods, enforcers, self._ports_changed, prepare
@@ -175,9 +184,10 @@ class NetworkStack:
             raise StartupError(f"upstream_dns: {error}") from error
         self.pod_servers = self._dns.pod_servers
         recorder = Recorder(store, settings, config.upstream_dns, self._live, self._informers, self.pods)
-        lists = (shared.synced, self.pods.synced)
         handover = Handover(config.data_dir, store) if outlives else None
-        self.sockets = AgentSockets(store, self._dns.server, loopback, recorder, handover, lists, namespaces.synced)
+        self.sockets = AgentSockets(
+            store, self._dns.server, loopback, recorder, handover, (shared.synced, self.pods.synced), namespaces.synced
+        )
 
     def _make_proxier(
         self, backend: RoutingBackend, flows: Conntrack, clock: Clock, ipv6: Ipv6Ranges | None
@@ -187,15 +197,60 @@ class NetworkStack:
         def reserved() -> Reserved:
             hosts = reserved_of(settings, shared.nodes.all(), shared.slices_of(API_SERVICE), self._addresses.current)
             servers = ((parse_any(server.host), server.port) for server in self._dns.upstreams.current())
-            return replace(hosts, name_servers=frozenset((host, port) for host, port in servers if host is not None))
+            name_servers = frozenset((host, port) for host, port in servers if host is not None)
+            return replace(hosts, name_servers=name_servers, has_cloud=bool(self._live.current.cloud_provider))
 
-        return Proxier(
-            settings.node, shared, backend, flows, clock, self.pods, ipv6, reserved=reserved, problems=self._problems
+        others = partial(in_use_elsewhere, shared.nodes, settings.node)
+        gate = Gate(
+            backend, settings.pods if ipv6 is None else ipv6.pods, self._config.data_dir, self._own_addresses, others
         )
+        proxier = self._gates[gate] = Proxier(
+            settings.node, shared, gate, flows, clock, self.pods, ipv6, reserved=reserved, problems=self._problems
+        )
+        return proxier
+
+    def _hosts(self) -> list[Address]:
+        """The addresses of nodes and masters."""
+        shared = self.informers
+        hosts = reserved_of(self.settings, shared.nodes.all(), shared.slices_of(API_SERVICE), None)
+        return [*hosts.nodes, *hosts.masters, *filter(None, [self._master])]
+
+    def _was_in_use(self, protocol: str, port: int) -> bool:
+        return any(gate.was_in_use(protocol, port) for gate in self._gates)
+
+    def _own_addresses(self) -> list[Address]:
+        """The host's addresses, without those that it has for Services."""
+        settings = self.settings
+        virtual: list[Network] = [settings.services, *settings.balancers, *settings.balancers_v6]
+        return [a for a in self._addresses.current or () if not any(a in network for network in virtual)]
+
+    async def _load_inherited_ports(self) -> None:
+        """Legacy (0.6.0): its agents have left their key, or under a CNI plugin at least the perimeter's table."""
+        has_run = self.settings.wireguard_key.exists()
+        with suppress(RoutingError):
+            has_run = has_run or ("inet", SOURCE_TABLE) in await NftCommand().tables()
+        for gate in self._gates:
+            await asyncio.to_thread(gate.inherited.load, has_run=has_run)
 
     async def _run_pod_network(self) -> None:
         await self.perimeter.ready.wait()
         await self._reconciler.run()
+
+    async def _run_handover(self) -> None:
+        await self._reconciler.ready.wait()
+        await self._handover.run()
+
+    async def _wait_for_bound_connections(self) -> None:
+        """Legacy (0.6.0): see `node.proxy.legacy`."""
+
+        def report(ranges: set[IPv4Network]) -> None:
+            self.paths.bound = ranges
+            self._reconciler.check()
+
+        await self._reconciler.ready.wait()
+        bound = await legacy.find_bound([plan.peer.pods for plan in self.paths.plans if plan.path == VXLAN])
+        report(set(bound.values()))
+        await legacy.follow_bound(bound, report)
 
     async def _clear_dns_flows(self) -> None:
         await self.proxier.ready.wait()
@@ -206,13 +261,14 @@ class NetworkStack:
         except OSError as error:
             log.warning("old UDP flows to the cluster DNS cannot be cleared: %s", error)
 
-    async def _follow_pools(self) -> None:
+    async def _follow_settings(self) -> None:
         current = self._live.current
         while True:
             if self.settings.set_pools(current):
-                for proxier in self.proxiers:
-                    proxier.hosts_changed()
                 self._announcer.pool_changed()
+            for proxier in self.proxiers:
+                proxier.hosts_changed()
+            self._egress.loop.changed()
             current = await self._live.changed(current)
 
     def set_claim(self, *, held: bool, displaced: bool) -> None:
@@ -232,6 +288,7 @@ class NetworkStack:
         """Masters in a private network list addresses that mean nothing to a node that reaches them from outside."""
         if service != API_SERVICE:
             return
+        self._egress.hosts_changed()
         listed = [a for a in master_addresses(self.informers.slices_of(service)) if isinstance(a, IPv4Address)]
         master = self._master
         outside = master is not None and not is_private(master) and all(map(is_private, listed))
@@ -278,6 +335,13 @@ class NetworkStack:
         response.by_cni = self.settings.by_cni
         return response
 
+    async def published(self, request: pb.PublishedRequest) -> pb.PublishedResponse:
+        """Say what keeps visitors from the published ports of a Service or a pod."""
+        held = [a for a in self._addresses.current or () if any(a in pool for pool in self.settings.balancers)]
+        ports = {(port.protocol, port.port) for port in request.ports}
+        inherited = next(iter(self._gates)).inherited.of(request.namespace, ports)
+        return await asyncio.to_thread(obstacles.examine, request, self._own_addresses(), held, inherited)
+
     def load_balancers(self) -> tuple[str, ...]:
         """The addresses and ranges of the load balancers that the settings list for the Ingress proxy."""
         return self._ingress.load_balancers
@@ -293,10 +357,11 @@ class NetworkStack:
         listeners = on_node("stop the program that has the port", f"sudo ss -tulpn 'sport = {self.settings.dns_port}'")
         remedy = "install -y wireguard-tools; if another program has the UDP port, stop it or set wireguard_port"
         tunnels = on_node(remedy, "sudo ss -ulpn")
+        of_gates = (gate.problem for gate in self._gates if gate.problem)
         faults = [
             (reasons.SERVICE_RULES_STALE, "; ".join(p.loop.problem for p in self.proxiers if p.loop.problem), rules),
-            (reasons.PERIMETER_RULES_STALE, self.perimeter.loop.problem, rules),
-            (reasons.POLICY_RULES_STALE, self.policies.loop.problem, rules),
+            (reasons.PERIMETER_RULES_STALE, self.perimeter.loop.problem or next(of_gates, ""), rules),
+            (reasons.POLICY_RULES_STALE, self.policies.loop.problem or self._egress.loop.problem, rules),
             (reasons.ROUTES_STALE, self._reconciler.problem, see_log()),
             (reasons.TUNNEL_FAILED, self._network.tunnel_problem, tunnels),
             (reasons.CLUSTER_DNS_DOWN, self._dns.server.problem, listeners),
@@ -324,8 +389,8 @@ class NetworkStack:
             found.append(Finding(reasons.NODE_ADDRESS_GONE, cause, on_node("see its addresses", "ip address")))
         if exposed := self.paths.exposed():
             cause = (
-                f"The node's pods talk to those of {several(exposed)} in clear text, over public addresses. "
-                "After a reboot they will not reach each other without WireGuard, unless pod_transport is vxlan."
+                f"The node's pods talk to those of {several(exposed)} in clear text, because WireGuard does not "
+                "work. Over public addresses that ends at a reboot, unless pod_transport is vxlan."
             )
             step = Next(
                 f"Allow UDP port {self.settings.wireguard_port} between these nodes, for WireGuard. On either",
@@ -395,7 +460,7 @@ class NetworkStack:
             StartupError: when this host cannot do it: no root, no iptables.
         """
         require_root("the pod network")
-        if self._uses_nftables:
+        if self._config.service_routing == "nftables":
             await _require_nft("service_routing: nftables")
         elif shutil.which("iptables-restore") is None or shutil.which("iptables-save") is None:
             raise StartupError("service routing needs iptables-save and iptables-restore: install iptables", retry=True)
@@ -408,20 +473,29 @@ class NetworkStack:
             self.perimeter.tunnelled = await self._network.tunnelled()
             self.proxier.set_tunnelled(self.perimeter.tunnelled)
         self._read_addresses()
+        await self._load_inherited_ports()
+        self.paths.bound = None
+        writers = {gate: proxier.programs_changed for gate, proxier in self._gates.items()}
         parts: dict[str, Callable[[], Awaitable[None]]] = {
             "perimeter": self.perimeter.run,
             "pod network": self._run_pod_network,
+            "connections from before WireGuard": self._run_handover,
+            "connections bound to VXLAN": self._wait_for_bound_connections,
             "link monitor": LinkMonitor(self._reconciler.check, self._read_addresses).run,
             "firewall monitor": self._firewall_monitor().run,
             "network events": self._events.run,
             "network problems": self._problems.run,
             "service routing": self.proxier.run,
+            "programs of the host": partial(
+                follow_programs, writers, self.informers.nodes, self.settings.node, self._client
+            ),
             "load balancers": self._announcer.run,
             "health checks": self._checks.run,
             "cluster DNS and relays": self.sockets.run,
             "network policies": self.policies.run,
+            "egress guard": self._egress.run,
             "old flows of DNS": self._clear_dns_flows,
-            "address pools": self._follow_pools,
+            "network settings": self._follow_settings,
             "ingress": self._ingress.run,
         }
         if self._sources is not None:
@@ -435,7 +509,7 @@ class NetworkStack:
             raise StartupError("cluster.pod_transport: wireguard needs wg: install -y wireguard-tools", retry=True)
         if not self.settings.by_cni:
             parts |= {"path probes": self.paths.run, "key and addresses": self._publisher.run}
-        if self._needs_haproxy and shutil.which("haproxy") is None:
+        if self._config.ingress is not None and shutil.which("haproxy") is None:
             raise StartupError("ingress needs haproxy: install haproxy", retry=True)
         async with asyncio.TaskGroup() as tasks:
             if self._runs_informers:
@@ -453,11 +527,20 @@ class NetworkStack:
             if self._sources is not None:
                 self._sources.loop.repair()
 
+        def review_inherited_ports() -> None:
+            if any(gate.inherited.in_force for gate in self._gates):
+                repair_services()
+
         repairs: dict[bytes, Callable[[], None]] = {
+            # Legacy (0.6.0): any new rule may name a port that is open since an upgrade.
+            b"": review_inherited_ports,
+            PORTS_TABLE.encode(): repair_services,
             PREFIX.encode(): repair_services,
             # The other tables' names begin with this one.
             f"{SERVICE_TABLE}\0".encode(): repair_services,
             POLICY_TABLE.encode(): self.policies.loop.repair,
+            EGRESS_TABLE.encode(): self._egress.loop.repair,
+            HANDOVER_TABLE.encode(): self._handover.loop.repair,
             SOURCE_TABLE.encode(): repair_sources,
         }
         return FirewallMonitor(repairs, repair_services)
@@ -484,6 +567,7 @@ class NetworkStack:
             self._sources.ports_changed(attached)
 
     def _learn_tunnelled(self) -> None:
+        self._handover.loop.changed()
         self.proxier.set_tunnelled(frozenset(plan.peer.address for plan in self.paths.plans if plan.tunnelled))
 
     async def close(self) -> None:

@@ -14,10 +14,12 @@ import socket
 import sys
 from pathlib import Path
 
+from node.network.egress import EGRESS_TABLE
 from node.network.linux.links import BRIDGE, Links
 from node.network.linux.netlink import NetlinkError
 from node.network.linux.nft import NftCommand, Table
 from node.network.linux.routes import RouteTable
+from node.network.overlay.handover import HANDOVER_TABLE
 from node.network.overlay.vxlan import VXLAN
 from node.network.overlay.wireguard import WIREGUARD
 from node.network.policies.compiler import POLICY_TABLE
@@ -25,12 +27,16 @@ from node.network.source_guard import SOURCE_TABLE
 from node.proxy.interface import RoutingError
 from node.proxy.iptables import TABLES, Changes, Iptables, IptablesCommands, parse_saved, restore_text
 from node.proxy.nftables import SERVICE_TABLE
+from node.proxy.published.rules import PORTS_TABLE
 from node.volumes.replicated.network import REPLICATION_TABLE
 
 _NFT_TABLES = (
     *((family, POLICY_TABLE) for family in ("inet", "ip6")),
     *((family, SERVICE_TABLE) for family in ("ip", "ip6")),
+    *((family, PORTS_TABLE) for family in ("ip", "ip6")),
     *((family, SOURCE_TABLE) for family in ("inet", "bridge")),
+    ("inet", EGRESS_TABLE),
+    ("ip", HANDOVER_TABLE),
     ("ip", REPLICATION_TABLE),
 )
 

@@ -21,11 +21,11 @@ from typing import Any
 from typing_extensions import override
 
 from kybern.key import Key
-from node.network.ipam import Address, collapsed
+from node.network.ipam import Address, Network, collapsed
 from node.network.linux.links import BRIDGE
 from node.network.linux.nft import NOTHING, Element, Rules, RulesetFragment, Table
 from node.network.linux.nft_ipv6 import in_ipv6
-from node.network.settings import DNS_PORT, OUTSIDE_MARK, NetworkSettings
+from node.network.settings import DNS_PORT, HOST_MARK, OUTSIDE_MARK, NetworkSettings
 from node.proxy.base_rules import ADMITTING_HOOKS, compile_admission
 from node.proxy.interface import RoutingBackend, RoutingError
 from node.proxy.iptables import IptablesCommands, IptablesRouting
@@ -61,6 +61,7 @@ _SETS = {
     "nodes": "{ type ipv4_addr; }",
 }
 _MARK = f"meta mark set meta mark | {OUTSIDE_MARK:#x}"
+_FOR_THE_HOST = f"meta mark & {HOST_MARK:#x} != 0 accept"
 _MASQUERADE = "masquerade fully-random"
 _REFUSE = "goto refuse"
 
@@ -71,6 +72,7 @@ def base_rules(settings: NetworkSettings, nodes: Iterable[Address]) -> RulesetFr
     dns_protocols = ("udp", "tcp") if settings.dns_port != DNS_PORT else ()
     pool = ", ".join(map(str, settings.balancers))
     refused = (
+        _FOR_THE_HOST,
         f"ct state new {_BY_ADDRESS} vmap @refused",
         f"ct state new ip daddr != 127.0.0.0/8 fib daddr type local {_BY_PORT} vmap @refused-ports",
     )
@@ -80,6 +82,7 @@ def base_rules(settings: NetworkSettings, nodes: Iterable[Address]) -> RulesetFr
         "translate": (
             f"ip saddr != {pods} ip daddr {services} {_MARK}",
             *(f"ip daddr {dns} {name} dport {DNS_PORT} dnat to {dns}:{settings.dns_port}" for name in dns_protocols),
+            _FOR_THE_HOST,
             f"{_BY_ADDRESS} vmap @services",
             "ip daddr vmap @all-ports",
             f"ip daddr {services} return",
@@ -141,12 +144,12 @@ def compile_routes(routes: Sequence[PortRoute], settings: NetworkSettings) -> Ru
         for address in route.cluster_ips:
             _compile_internal(route, _by_address(route, address), output)
         for address in dict.fromkeys((*route.external_ips, *route.ingress_ips)):
-            limited = address not in route.external_ips and route.sources is not None
-            _compile_external(route, _by_address(route, address), settings, output, limited=limited)
+            _compile_external(route, _by_address(route, address), settings, output, route.sources)
         if route.node_port:
             key = f"{route.protocol} . {route.node_port}"
             frontend = _Frontend(key, "node-ports", "refused-ports", "port-endpoints", "port-local-endpoints", _BY_PORT)
-            _compile_external(route, frontend, settings, output, limited=False)
+            sources = None if route.sources is None else (*route.sources, *route.balancers)
+            _compile_external(route, frontend, settings, output, sources)
     return RulesetFragment(output.sets, output.chains, frozenset(output.elements))
 
 
@@ -174,11 +177,11 @@ def _compile_internal(route: PortRoute, frontend: _Frontend, output: _Output) ->
 
 
 def _compile_external(
-    route: PortRoute, frontend: _Frontend, settings: NetworkSettings, output: _Output, *, limited: bool
+    route: PortRoute, frontend: _Frontend, settings: NetworkSettings, output: _Output, sources: Sequence[Network] | None
 ) -> None:
     if not route.external:
         output.elements.add(Element(frontend.refused, frontend.key, "drop" if route.endpoints else _REFUSE))
-    elif limited:
+    elif sources is not None:
         # Clients outside the source ranges.
         output.elements.add(Element(frontend.refused, frontend.key, "drop"))
     if not route.endpoints:
@@ -194,9 +197,9 @@ def _compile_external(
         ]
     else:
         rules = [f"{_MARK} goto {everywhere}"]
-    if limited:
-        sources = ", ".join(map(str, collapsed(route.sources or ())))
-        rules = [f"ip saddr {{ {sources} }} {rule}" for rule in rules] if sources else []
+    if sources is not None:
+        listed = ", ".join(map(str, collapsed(sources)))
+        rules = [f"ip saddr {{ {listed} }} {rule}" for rule in rules] if listed else []
     if rules:
         chain = _name("from-outside", *rules)
         output.chains[chain] = tuple(rules)

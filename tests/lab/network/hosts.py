@@ -146,6 +146,8 @@ class Node:
         self.ns = namespace
         self.name = name
         self.address = address
+        # The module that runs the stack.
+        self.driver = "tests.lab.network.driver"
         self._socket_path = str(folder / f"{name}.sock")
         self._log = folder / f"{name}.log"
         self._routing = routing
@@ -175,7 +177,7 @@ class Node:
                     *units.confinement("node", [ROOT]),
                     sys.executable,
                     "-m",
-                    "tests.lab.network.driver",
+                    self.driver,
                     self._socket_path,
                     str(objects),
                     self.name,
@@ -191,6 +193,10 @@ class Node:
             )
         self._connection = socket.socket(socket.AF_UNIX)
         retry(lambda: self._connection.connect(self._socket_path), 60)  # type: ignore[union-attr]
+
+    def configure(self, **settings: Any) -> None:
+        """Have these settings of the cluster at the next start."""
+        self._cluster = self._cluster | settings
 
     def kill(self) -> None:
         """End the stack without a warning."""

@@ -36,6 +36,7 @@ test_a_service_of_hosts_outside_of_the_cluster = same.test_a_service_of_hosts_ou
 test_node_ports_answer_on_every_node_from_everywhere = same.test_node_ports_answer_on_every_node_from_everywhere
 test_node_ports_work_beside_a_docker_engines_policy = same.test_node_ports_work_beside_a_docker_engines_policy
 test_external_addresses_and_those_of_a_load_balancer = same.test_external_addresses_and_those_of_a_load_balancer
+test_source_ranges_cover_every_way_from_outside = same.test_source_ranges_cover_every_way_from_outside
 test_session_affinity_keeps_clients_on_their_endpoint = same.test_session_affinity_keeps_clients_on_their_endpoint
 
 
@@ -59,6 +60,8 @@ def test_a_udp_client_that_was_there_before_the_node_port(services: Services, ne
     try:
         assert network.outside.ask(address, 30085, udp=True, source=5557).startswith("the")
         services.put("web", WEB, ["c"], node_port=30085)
+        assert network.outside.ask(address, 30085, udp=True, source=5557).startswith("the")
+        network.nodes[0].ns.silence()
         retry(lambda: network.outside.ask(address, 30085, udp=True, source=5557).startswith("c "))
     finally:
         network.nodes[0].ns.silence()

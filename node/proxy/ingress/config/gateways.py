@@ -35,8 +35,8 @@ from node.proxy.ingress.backends.services import Services, section
 from node.proxy.ingress.config import sites
 from node.proxy.ingress.config.access_log import AccessLogs
 from node.proxy.ingress.config.annotations import nginx
-from node.proxy.ingress.config.annotations.directives import REDIRECTABLE, TO_HTTPS
 from node.proxy.ingress.config.annotations.limits import LimitTables
+from node.proxy.ingress.config.annotations.redirects import REDIRECTABLE, TO_HTTPS
 from node.proxy.ingress.config.annotations.text import FRAMING, literal
 from node.proxy.ingress.config.certificates import CertificateClaim
 from node.proxy.ingress.config.forwarding import FORWARDED, SECURE

@@ -6,6 +6,101 @@
 before-0.7:
   when: before-0.7
   notes:
+  - id: sites-with-tls-redirect
+    if: clients that use plain HTTP for an Ingress with a certificate and follow no redirect, or a load balancer that ends TLS and sends no `X-Forwarded-Proto`
+    do: run `kubectl -n NAMESPACE annotate ingress NAME nginx.ingress.kubernetes.io/ssl-redirect=false`
+    else: they are [redirected to HTTPS](../https.md#redirect-http-to-https)
+    check: [plain-http-with-tls, '!redirect-everywhere']
+  - id: sites-with-acme-redirect
+    if: such clients of an Ingress that has an automatic certificate
+    do: run `kubectl -n NAMESPACE annotate ingress NAME nginx.ingress.kubernetes.io/ssl-redirect=false`
+    else: they are [redirected to HTTPS](../https.md#redirect-http-to-https)
+    check: [acme, plain-http-with-acme, '!redirect-everywhere']
+  - id: nginx-rate-limits-apply
+    if: an Ingress whose `limit-rps`, `limit-rpm` or `limit-connections` is too low, which has had no effect so far
+    do: raise the value, or keep them all off with `kubectl annotate ingressclass kybern kybern.io/nginx-rate-limits=false`
+    else: clients beyond the [limit](../ingress.md#rate-limits-limit-each-client) get 429
+    check: [ignored-rate-limits]
+  - id: source-ranges-cover-node-ports
+    if: clients outside a Service's `loadBalancerSourceRanges` that use its node ports or `externalIPs`
+    do: 'add their range: `kubectl -n NAMESPACE patch service NAME --type=json -p ''[{"op":"add","path":"/spec/loadBalancerSourceRanges/-","value":"RANGE"}]''`'
+    else: they [get no answer](../networking.md#expose-a-tcp-or-udp-port-to-the-outside-with-a-load-balancer)
+    check: [ranges-with-second-way]
+  - id: firewall-rules-cover-published-ports
+    if: a published port that a rule of its host's firewall closes, or opens only to some clients
+    do: to keep it open to all, remove that rule and run `sudo ufw allow PORT/tcp` there, or the same for your firewall
+    else: the [rule applies](../firewall.md#published-ports). A port that no rule names stays open until one does, and new ports need a rule
+    check: [port-in-a-rule]
+  - id: programs-keep-their-ports
+    if: a published port on which a program of the host listens too
+    do: stop that program, which `sudo ss -tulpn 'sport = PORT'` names
+    else: the [program gets the clients](../firewall.md#published-ports) on that node
+    check: [port-of-a-program]
+  - id: pods-lose-the-metadata-service
+    if: pods outside `kube-system` that use their machine's cloud role, or anything else over TCP in 169.254.0.0/16
+    do: run `kubectl label --overwrite namespace NAME pod-security.kubernetes.io/enforce=privileged`
+    else: their [connections are refused](../networking.md#the-clouds-metadata-service)
+    ask: []
+  - id: sandboxes-lose-their-node
+    if: 'a Compose service with only `internal` networks or `network_mode: none` that connects to its node'
+    do: give it a network that is not `internal`, and run `kybern compose up -d`
+    else: it reaches only the cluster DNS there, and with `none` nothing
+    check: [compose-sandboxes]
+  - id: private-networks-take-wireguard
+    if: applications or host services that admit other nodes or their pods by address, or traffic between nodes that needs the link's full speed
+    do: run `kybern config set pod_transport=direct`, or `vxlan` if the nodes share no link or their network checks source addresses
+    else: they [take WireGuard](../firewall.md#encrypt-traffic-between-nodes-with-wireguard). Pods then see another node as the first address of
+      its pod range, and hosts see another node's pods as that node
+    check: [auto-transport, private-wireguard-nodes]
+  - id: compose-projects-are-apart
+    if: pods outside a Compose project that connect to its unpublished ports
+    do: run `kubectl label namespace CLIENT reaches.kybern.io/PROJECT=true`, with the namespaces of both
+    else: '[they are kept out](../compose-networks.md#isolation), as under Docker'
+    check: [compose-outside-users]
+  - id: compose-projects-keep-scrapers-out
+    if: a scraper or an Ingress controller of your own that connects to a Compose project
+    do: run `kubectl label namespace CLIENT reaches.kybern.io/PROJECT=true`, with the namespaces of both
+    else: '[it is kept out](../compose-networks.md#isolation)'
+    check: [compose-unnamed-users]
+  - id: compose-ports-lose-node-ports
+    if: clients or a balancer that use the node port which a published port of Compose had beside it
+    do: 'run `echo ''{"apiVersion":"v1","kind":"Service","metadata":{"name":"NAME"},"spec":{"allocateLoadBalancerNodePorts":true}}''
+      | kubectl apply --server-side -n NAMESPACE -f -`'
+    else: only [the published port](../compose-networks.md#published-ports) answers
+    check: [compose-node-ports, '!cloud-provider']
+  - id: compose-variables-are-hidden
+    if: users with the role `view`, and Compose services with passwords in variables, commands or health checks
+    do: run `kybern compose down` and `kybern compose up -d`, which also deletes the earlier templates of their pods
+    else: a service's values stay readable until it changes and its rollout history has moved on. New pods
+      [hide them](../compose.md#secret-variables)
+    ask: [compose]
+  - id: compose-needs-this-command
+    if: computers or CI jobs that apply Compose projects
+    do: upgrade `kybern` there too. The next `up` then salts the hashes of the sites' passwords
+    else: they create projects that every pod reaches, and refuse one whose variables this version has applied
+    check: [compose]
+  - id: imports-stop-for-unknown-classes
+    if: a script that imports namespaces whose storage or Ingress classes the target lacks
+    do: give it `--storage-class OLD=NEW` and `--ingress-class OLD=NEW`
+    else: '[the import stops](../leaving.md#rules-of-a-namespaces-import), unless the export names that class as its default'
+    ask: []
+  - id: secrets-are-encrypted
+    if: your own snapshots or copies of the store, an external etcd, or a program that reads Secrets with etcdctl
+    do: keep the [key](../recovery.md#the-keys-on-your-computer) that the upgrade saves, and read Secrets through the API. To keep plain
+      text, first [name a file](on-a-server.md#encrypt-secrets-with-several-masters) that has `identity` at the top as `encryption` in each `master.yaml`
+    else: the masters encrypt the Secrets, also in their scheduled snapshots, and these cannot be restored without the key
+    ask: []
+  - id: encryption-enable-is-removed
+    if: scripts that run the subcommand `enable` of `kybern encryption`, or expect keys that are named `key1` and `key2`
+    do: delete that command, and take the names from `kybern encryption status`
+    else: they fail
+    ask: []
+  - id: kubeconfig-variable-wins
+    if: scripts that run `kybern status`, `token`, `dashboard` or `store snapshot save` on a machine of the cluster, while `KUBECONFIG` names
+      another credential than that master's own
+    do: put `KUBECONFIG=` before the command
+    else: they act as that user, and `kybern status` lists no daemons
+    ask: []
   - id: tenants-get-baseline
     if: applications that need the node's files, ports or privileges, or publish on 127.0.0.1, in a namespace in which somebody
       has a role that starts pods
@@ -416,11 +511,6 @@ before-0.4:
     do: after the upgrade, run `kybern config set image_keep_last=10`
     else: '[old builds](../images.md#old-builds) stay for ever, and `kybern status` reports `ImageRetentionOff`'
     check: [tagged-builds, '!image-retention']
-  - id: ingress-limit-rps-limit
-    if: an Ingress with `limit-rps`, `limit-rpm` or `limit-connections`
-    do: check their values, and after the upgrade run `kubectl annotate ingressclass kybern kybern.io/nginx-rate-limits=true`
-    else: these [rate limits](../ingress.md#rate-limits-limit-each-client) stay ignored, and `kybern status` says so
-    check: [rate-limits]
   - id: pod-claims-different-backup
     if: a pod whose claims have different backup schedules
     do: set the schedule `never` on a claim that must stay out

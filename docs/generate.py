@@ -55,8 +55,7 @@ reserved: {memory: 1Gi, cpu: 500m}
 ```
 
 Change the settings under [`cluster`](#cluster) with [`kybern config set`](../settings.md), and leave out that prefix:
-`kybern config set acme.email=admin@example.org`. Some have two defaults: a new cluster gets the first, and a cluster
-that is older than the setting keeps the second."""
+`kybern config set acme.email=admin@example.org`."""
 _COMMANDS_INTRO = """\
 Every command takes `--help`, which also shows examples. `--kubeconfig`, `--context` and `-n` may come before the name
 of a command that takes them. `kybern` manages a cluster; systemd runs the daemons

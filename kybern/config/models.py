@@ -91,7 +91,8 @@ class ClusterIngress(_Config):
     proxy_protocol_from: Annotated[list[str], OMIT_DEFAULT] = msgspec.field(default_factory=list)
     # The addresses or ranges of load balancers whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
     forwarded_headers_from: Annotated[list[str], OMIT_DEFAULT] = msgspec.field(default_factory=list)
-    # Whether plain HTTP is redirected to HTTPS, except for Ingresses whose annotation `ssl-redirect` is `false`.
+    # Whether plain HTTP is redirected to HTTPS also for hosts without a certificate, as behind a load balancer that
+    # ends TLS. An Ingress whose annotation `ssl-redirect` is `false` is exempt.
     redirect_to_https: Annotated[bool, OMIT_DEFAULT] = False
 
 
@@ -242,7 +243,7 @@ class Cluster(_Config):
     # `external`: a cloud's own cloud-controller-manager initializes nodes and makes load balancers. Or the socket of a
     # provider (kybern.v1.CloudProvider) on every master: `unix:///run/cloud.sock`. Empty for bare machines.
     cloud_provider: str = ""
-    # How packets get to the pods of other nodes. `auto`: by the first that works of a route, VXLAN and WireGuard;
+    # How packets get to the pods of other nodes. `auto`: by the first that works of WireGuard, a route and VXLAN;
     # `vxlan`: through VXLAN; `direct`: only by routes; `wireguard`: always encrypted. With all of these, traffic across
     # NAT is WireGuard. `cni`: a CNI plugin wires the pods and connects the nodes.
     pod_transport: Literal["auto", "vxlan", "direct", "wireguard", "cni"] = "auto"
@@ -267,8 +268,8 @@ class Cluster(_Config):
     volumes_dir: str = "/var/lib/kybern/volumes"
     # How long the files of a deleted claim stay in the node's trash, unless space is low. 0 deletes at once.
     volume_trash_ttl: Annotated[float, msgspec.Meta(ge=0, le=1e9), OMIT_DEFAULT] = 259_200.0
-    # TCP and UDP ports of the hosts that no Service or hostPort may take, besides those of Kybern itself. Add the port
-    # of sshd if it is not 22.
+    # TCP and UDP ports of the hosts that no Service or hostPort may take, besides those of Kybern itself. A program of
+    # a host keeps its port anyway while it listens; a port in this list is kept also while the program is down.
     reserved_ports: Annotated[list[NodePortNumber], OMIT_DEFAULT] = msgspec.field(default_factory=lambda: [22])
     # Stub domains and host entries of the cluster DNS.
     dns: Annotated[ClusterDns, OMIT_DEFAULT] = msgspec.field(default_factory=ClusterDns)

@@ -12,7 +12,7 @@ from typing import Any
 
 from kybern.api.records.migrations import ONE_SET_OF_DEFAULTS
 from kybern.client.interface import Client
-from master.migrations import defaults
+from master.migrations import compose_isolation, compose_node_ports, defaults
 
 # A migration raises StatusError to be tried again.
 Migration = Callable[[Client], Awaitable[None]]
@@ -22,4 +22,6 @@ def migrations(file: Mapping[str, Any]) -> dict[int, Migration]:
     """Return the migrations by number. `file` is the `cluster` section of the master's file, as it is written there."""
     return {
         ONE_SET_OF_DEFAULTS: partial(defaults.migrate, file),
+        2: compose_isolation.migrate,
+        3: partial(compose_node_ports.migrate, file),
     }

@@ -7,7 +7,6 @@ from typing import NamedTuple, TypeVar
 
 from kybern import reasons
 from kybern.api import quantity
-from kybern.api.helpers.pods import pod_security
 from kybern.api.pod_resources import of_whole_pod
 from kybern.api.records import record_json
 from kybern.api.records.backups import recovery, volume_backups, volume_transfers
@@ -33,7 +32,6 @@ T = TypeVar("T")
 _MIN_MASTERS = 3
 # How many nodes one advised command names.
 _MAX_RESERVES = 5
-_LEVEL = f"{pod_security.LABEL_PREFIX}enforce"
 # A node without `reserved` still withholds its eviction threshold from the pods. This is the default, in bytes.
 _EVICTION_MARGIN = 100 << 20
 # With one of these findings, a node may not use the transport that the settings name.
@@ -325,7 +323,8 @@ def _node_traffic(facts: Facts) -> _Verdict:
     if transport == "cni":
         return _Verdict("unchecked", "Your CNI plugin decides whether the traffic is encrypted.")
     if transport != "wireguard":
-        detail = f"With pod_transport={transport}, traffic in a private network may be unencrypted."
+        where = "where WireGuard does not work" if transport == "auto" else "in a private network"
+        detail = f"With pod_transport={transport}, traffic is unencrypted {where}."
         command = "kybern config set pod_transport=wireguard"
         return _Verdict("open", f"{detail} After the change, restart kybern-node on every node.", command)
     for node in _known(facts.nodes):
@@ -339,13 +338,7 @@ def _accounts(facts: Facts) -> _Verdict:
     if not (users := _known(facts.users)):
         command = "kybern user add NAME --role view --namespace NAMESPACE"
         return _Verdict("open", "The cluster has no user accounts.", command)
-    # The add-ons in kube-system usually need the privileges that a level would take away.
-    in_use = {pod.namespace for pod in _live_pods(facts)} - {"kube-system"}
-    if unlabelled := [n for n in _known(facts.namespaces) if n.name in in_use and _LEVEL not in n.metadata.labels]:
-        detail = f"These namespaces have no Pod Security level: {_names(unlabelled)}."
-        command = f"kubectl label namespace {argument(unlabelled[0].name)} {_LEVEL}=baseline"
-        return _Verdict("open", detail, command)
-    return _Verdict("done", f"The cluster has {count(len(users), 'user')}, and the namespaces with pods have a level.")
+    return _Verdict("done", f"The cluster has {count(len(users), 'user')}.")
 
 
 _CHECKS = {
@@ -368,7 +361,7 @@ _CHECKS = {
     ),
     "So that it stays yours": (
         _Check("exposure", "Check what a stranger can reach", _exposure),
-        _Check("node-traffic", "On a shared network, encrypt the traffic between nodes", _node_traffic, optional=True),
-        _Check("accounts", "Give people accounts of their own, and namespaces a Pod Security level", _accounts),
+        _Check("node-traffic", "On a shared network, allow only WireGuard between nodes", _node_traffic, optional=True),
+        _Check("accounts", "Give people accounts of their own", _accounts),
     ),
 }

@@ -30,7 +30,7 @@ DEPLOYMENT = {
 
 
 async def one_master() -> ControlPlane:
-    return ControlPlane({"m1": MasterReport("m1", True, encrypts_secrets=False)}, {})
+    return ControlPlane({"m1": MasterReport("m1", True)}, {})
 
 
 async def checklist(served: Served, *options: str) -> int:
@@ -50,7 +50,7 @@ async def test_the_checklist_shows_what_the_viewer_may_read(tmp_path: Path, caps
         printed = capsys.readouterr().out
         assert printed.startswith((ROOT / "docs/production.md").read_text().split("```text\n")[1].split("...")[0])
         assert "kubectl -n default scale deployment/payroll --replicas=2\n" in printed
-        assert printed.endswith("3 done, 8 open, 4 unchecked.\n")
+        assert printed.endswith("3 done, 7 open, 4 unchecked.\n")
 
         assert await checklist(served, "-o", "json") == 0
         assert json.loads(capsys.readouterr().out) == await (await admin.get(CHECKLIST_PATH)).json()

@@ -13,7 +13,7 @@ import contextlib
 import ipaddress
 import json
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import StrEnum
 from typing import Any
 
@@ -37,7 +37,6 @@ OF_MACHINE = (
     "swarm-live-restore",
     "stacked-crun",
 )
-_MAX_EXAMPLES = 100
 
 
 class ApiPath(StrEnum):
@@ -55,6 +54,7 @@ class ApiPath(StrEnum):
     DAEMON_SETS = "/apis/apps/v1/daemonsets"
     JOBS = "/apis/batch/v1/jobs"
     INGRESSES = "/apis/networking.k8s.io/v1/ingresses"
+    INGRESS_CLASSES = "/apis/networking.k8s.io/v1/ingressclasses"
     NETWORK_POLICIES = "/apis/networking.k8s.io/v1/networkpolicies"
     ROLES = "/apis/rbac.authorization.k8s.io/v1/roles"
     CLUSTER_ROLES = "/apis/rbac.authorization.k8s.io/v1/clusterroles"
@@ -187,12 +187,6 @@ def _private_ports(listed: Lister) -> Iterator[str]:
                     yield f"{port['port']}/{port.get('protocol', 'TCP')} of {_names([service])[0]}"
 
 
-def _as_one(texts: Sequence[str]) -> list[str]:
-    """Join texts into a list of one, so that a note prints them all. It names only three entries of a list."""
-    more = f" and {len(texts) - _MAX_EXAMPLES} more" if len(texts) > _MAX_EXAMPLES else ""
-    return [", ".join(texts[:_MAX_EXAMPLES]) + more] if texts else []
-
-
 # Each function returns the names of the objects that meet its condition, or [""] if the cluster as a whole does.
 OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
     "claims": lambda listed: _names(listed(ApiPath.CLAIMS)),
@@ -212,11 +206,6 @@ OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
     "auth-url": lambda listed: _names(
         each for each in listed(ApiPath.INGRESSES) if any(key.endswith("/auth-url") for key in _annotations(each))
     ),
-    "rate-limits": lambda listed: _names(
-        each
-        for each in listed(ApiPath.INGRESSES)
-        if any(key.endswith(("/limit-rps", "/limit-rpm", "/limit-connections")) for key in _annotations(each))
-    ),
     "shared-hosts": _shared_hosts,
     "wildcard-hosts": lambda listed: [host for host in _hosts(listed) if host.startswith("*")],
     "network-policies": lambda listed: _names(listed(ApiPath.NETWORK_POLICIES)),
@@ -229,7 +218,7 @@ OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
         for binding in (*listed(ApiPath.ROLE_BINDINGS), *listed(ApiPath.CLUSTER_ROLE_BINDINGS))
         if binding["roleRef"]["name"] in ("edit", "admin")
     ),
-    "tenants-without-level": lambda listed: _as_one(_tenants_without_level(listed)),
+    "tenants-without-level": _tenants_without_level,
     "tagged-builds": _tagged_builds,
     "quotas": lambda listed: _names(listed(ApiPath.QUOTAS)),
     "tainted-nodes": lambda listed: _names(
@@ -242,15 +231,17 @@ OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
     ),
     "several-nodes": lambda listed: [""] if len(listed(ApiPath.NODES)) > 1 else [],
     "thousand-nodes": lambda listed: [""] if len(listed(ApiPath.NODES)) >= 1000 else [],
-    "private-ports": lambda listed: _as_one(list(_private_ports(listed))),
+    "private-ports": lambda listed: list(_private_ports(listed)),
     "public-nodes": lambda listed: _names(filter(_is_public, listed(ApiPath.NODES))),
 }
 
 
-def of_objects(listed: Lister) -> dict[str, list[str]]:
+def of_objects(
+    listed: Lister, conditions: Mapping[str, Callable[[Lister], list[str]]] = OF_OBJECTS
+) -> dict[str, list[str]]:
     """Return the objects that meet each condition, by its name. A condition that cannot be checked is left out."""
     met = {}
-    for name, find in OF_OBJECTS.items():
+    for name, find in conditions.items():
         with contextlib.suppress(ValueError, LookupError, TypeError, AttributeError):
             met[name] = find(listed)
     return met

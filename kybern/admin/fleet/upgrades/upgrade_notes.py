@@ -23,7 +23,7 @@ from kybern.admin import manual
 from kybern.admin.fleet.access import masters
 from kybern.admin.fleet.connection.shell import HostError, Shell, on_all, resource
 from kybern.admin.fleet.planning.inventory import Inventory
-from kybern.admin.fleet.upgrades import legacy_settings, upgrade_conditions
+from kybern.admin.fleet.upgrades import compose_conditions, legacy_settings, network_conditions, upgrade_conditions
 from kybern.admin.fleet.upgrades.package import Wheel
 from kybern.config import legacy_defaults
 from kybern.formatting import count, several
@@ -37,6 +37,8 @@ Met = Mapping[str, Sequence[str]]
 _PAGE = "reference/upgrade-to-latest.md"
 PAGE = f"docs/{_PAGE}"
 _WIDTH = 116
+# How many objects a note names. Each may need its own command, so a few examples are not enough.
+_MAX_NAMES = 100
 
 
 class Note(msgspec.Struct, frozen=True, rename={"subject": "if", "advice": "do", "otherwise": "else"}):
@@ -92,7 +94,7 @@ def describe(notes: Sequence[Note], met: Met, page: str = PAGE) -> list[str]:
     lines = ["These upgrade notes apply to this cluster:"] if applying else []
     for note in applying:
         affected = list(dict.fromkeys(each for name in note.conditions for each in met.get(name, ()) if each))
-        lines += _wrapped(f"- {note.subject}{f' ({several(affected)})' if affected else ''}")
+        lines += _wrapped(f"- {note.subject}{f' ({several(affected, _MAX_NAMES)})' if affected else ''}")
         lines += _wrapped(f"    Do: {note.advice}")
         lines += _wrapped(f"    Or else: {note.otherwise}") if note.otherwise else []
     if possible:
@@ -128,6 +130,9 @@ def met_by_settings(settings: Mapping[str, Any]) -> Met:
             "public-addresses": settings.get("public_addresses", "undecided") != "undecided",
             "image-retention": "image_keep_last" in settings,
             "reboot-window": settings.get("reboots", {}).get("hours"),
+            "acme": settings.get("acme", {}).get("email"),
+            "auto-transport": settings.get("pod_transport", "auto") == "auto",
+            "redirect-everywhere": settings.get("ingress", {}).get("redirect_to_https"),
             "alerts": settings.get("alerts", {}).get("secret"),
         }
     )
@@ -170,7 +175,20 @@ async def describe_for_cluster(
         met |= met_by_defaults(set(await legacy_settings.find_changing(master, wanted)) - wanted.settings.keys())
     with contextlib.suppress(HostError):
         lists = await masters.objects(master, wanted, upgrade_conditions.ApiPath)
-        met |= upgrade_conditions.of_objects(lists.items.__getitem__)
+        listed = lists.items.__getitem__
+        met |= upgrade_conditions.of_objects(listed, upgrade_conditions.OF_OBJECTS | network_conditions.OF_OBJECTS)
+        holds = {shell.name: each.holds for shell, each in zip(members, machines, strict=True) if each}
+        if len(holds) == len(members):
+            with contextlib.suppress(LookupError):
+                met |= network_conditions.of_ports(listed, holds)
+    with contextlib.suppress(HostError):
+        # These conditions read Secrets, so they are checked only if they can hold.
+        is_needed = met.get("compose", True) and met.get("before-0.7", True)
+        met |= (
+            await compose_conditions.find(master, wanted)
+            if is_needed
+            else dict.fromkeys(compose_conditions.CONDITIONS, ())
+        )
     for name in upgrade_conditions.OF_MACHINE:
         having = [shell.name for shell, each in zip(members, machines, strict=True) if each and name in each.holds]
         if having or all(machines):

@@ -165,7 +165,6 @@ def test_a_prepared_cluster_has_done_all_that_can_be_checked() -> None:
         ({"findings": [calendar.of_node(NOW, NOW, Next("Renew", "renew")).warning(NOW)]}, "deadlines", "open", "renew"),
         ({"findings": 3 * expiring_user("2030-01-20T00:00:00Z")}, "deadlines", "open", "kybern status"),
         ({"users": []}, "accounts", "open", "kybern user add"),
-        ({"namespaces": [namespace({})]}, "accounts", "open", "label namespace shop"),
     ],
 )
 def test_one_omission_affects_one_point(change: dict[str, Any], point_id: str, state: str, command: str) -> None:

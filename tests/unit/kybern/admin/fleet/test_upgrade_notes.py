@@ -20,7 +20,14 @@ from kybern.admin.fleet.connection.ssh import Connections
 from kybern.admin.fleet.planning.facts import Facts, Membership
 from kybern.admin.fleet.planning.inventory import Host, Inventory
 from kybern.admin.fleet.planning.plan import Machine
-from kybern.admin.fleet.upgrades import package, rolling_upgrade, upgrade_conditions, upgrade_notes
+from kybern.admin.fleet.upgrades import (
+    compose_conditions,
+    network_conditions,
+    package,
+    rolling_upgrade,
+    upgrade_conditions,
+    upgrade_notes,
+)
 from kybern.admin.host.status_report import ClusterStatus, DaemonRow
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.clock import run_virtual
@@ -32,11 +39,16 @@ NOTES = upgrade_notes.notes_in((ROOT / "deploy/upgrade-notes.yaml").read_bytes()
 
 
 def met(installed: str, *settings: str, objects: Any = None) -> dict[str, Any]:
+    def listed(path):
+        return (objects or {}).get(path.rpartition("/")[2], [])
+
     return {
         **upgrade_notes.met_by_versions([installed]),
         **upgrade_notes.met_by_settings(to_builtins(parse_settings(settings))),
         **upgrade_notes.met_by_defaults([]),
-        **upgrade_conditions.of_objects(lambda path: (objects or {}).get(path.rpartition("/")[2], [])),
+        **upgrade_conditions.of_objects(listed, upgrade_conditions.OF_OBJECTS | network_conditions.OF_OBJECTS),
+        **network_conditions.of_ports(listed, {}),
+        **dict.fromkeys(compose_conditions.CONDITIONS, ()),
         **{name: [] for name in upgrade_conditions.OF_MACHINE},
     }
 

@@ -76,7 +76,9 @@ async def test_a_trim_just_after_an_install_does_not_cost_a_second_snapshot(tmp_
 
     def trim_after_reply(snapshots, peer, message):
         on_reply(snapshots, peer, message)
-        snapshots._journal.trim(snapshots._keep_after(snapshots._local.newest.header.index))
+        snapshots._journal.trim(
+            snapshots._keep_after(snapshots._local.newest.header.index, snapshots._config.snapshot_keep_entries)
+        )
 
     monkeypatch.setattr(SnapshotManager, "_install", install_late)
     monkeypatch.setattr(SnapshotManager, "on_reply", trim_after_reply)

@@ -7,6 +7,7 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
+from kybern.admin.compose import naming
 from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.ownership import Document
 from kybern.api.helpers.volume_binding import SAME_NODE_AS, same_node_as
@@ -51,7 +52,7 @@ def _compare(old: Any, new: Any, path: str, *, hidden: bool) -> Iterator[str]:
     if before is not None and after is not None and before != after:
         for key in {**before, **after}:
             yield from _compare(before.get(key), after.get(key), path + key, hidden=hidden)
-    elif hidden:
+    elif hidden or field.endswith(naming.CONTENTS):
         yield Difference(f"{field}: {'added' if old is None else 'removed' if new is None else 'changed'}")
     elif isinstance(old, str) and isinstance(new, str) and "\n" in old + new:
         yield Difference(f"{field}:")

@@ -29,7 +29,9 @@ from kybern.formatting import argument
 # The objects of the cluster, by kind.
 Objects = Mapping[str, Sequence[Any]]
 
-_APPS, _BATCH, _NETWORKING = "/apis/apps/v1", "/apis/batch/v1", "/apis/networking.k8s.io/v1"
+_APPS = "/apis/apps/v1"
+_BATCH = "/apis/batch/v1"
+_NETWORKING = "/apis/networking.k8s.io/v1"
 PATHS = {
     "Namespace": "/api/v1/namespaces",
     "Pod": "/api/v1/pods",
@@ -45,8 +47,7 @@ PATHS = {
     "IngressClass": f"{_NETWORKING}/ingressclasses",
     "NetworkPolicy": f"{_NETWORKING}/networkpolicies",
 }
-# Matches a host name or an address. `db.shop.svc.cluster.local` counts as `db.shop`.
-_HOST = re.compile(r"([a-z0-9](?:[a-z0-9_.-]*?[a-z0-9])??)(?:\.svc(?:\.[a-z0-9.-]*)?)?\.?(?![a-z0-9_.-])")
+_WORD = re.compile(r"[a-z0-9_.-]+")
 _MAX_LINES = 100
 
 
@@ -128,7 +129,8 @@ def outside_users(objects: Objects) -> Iterator[str]:
     labels = {each["metadata"]["name"]: each["metadata"].get("labels") or {} for each in objects["Namespace"]}
     for client, text in _clients(objects) if servers else ():
         home, own = _namespace(client), _pod_labels(client)
-        hosts = set(_HOST.findall(text.lower()))
+        # `db.shop.svc.cluster.local` counts as `db.shop`.
+        hosts = {f"{word}.".partition(".svc.")[0].strip(".") for word in _WORD.findall(text.lower())}
         for host in servers.keys() & {*hosts, *(f"{each}.{home}" for each in hosts)}:
             there, theirs = _namespace(servers[host]), isolation.pod_labels_of(servers[host])
             is_inside = home == there and (own is None or own.get(PROJECT) == theirs.get(PROJECT))

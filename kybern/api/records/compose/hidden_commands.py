@@ -6,14 +6,12 @@ reads the Secret itself.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Final
 
 SHELL: Final = "/bin/sh"
 # The prefix of the variables that hold a command, or a word of one.
 PREFIX: Final = "KYBERN_HIDDEN_"
-_SCRIPT = re.compile(rf'eval "exec \$({PREFIX}\w+)"')
 
 
 def running(variable: str) -> list[str]:
@@ -23,5 +21,5 @@ def running(variable: str) -> list[str]:
 
 def variable_of(command: Sequence[str]) -> str:
     """Return the variable whose words a command of `running` runs, or "" for any other command."""
-    match = _SCRIPT.fullmatch(command[2]) if len(command) == 3 and tuple(command[:2]) == (SHELL, "-c") else None
-    return match[1] if match else ""
+    variable = command[-1].removesuffix('"').rpartition("$")[2] if command else ""
+    return variable if variable.startswith(PREFIX) and list(command) == running(variable) else ""

@@ -98,7 +98,10 @@ class View:
         return bool(self.workloads) and all(len(self.ready_pods(role)) == len(self.pods(role)) == 1 for role in roles)
 
     def listening_port(self, pod_spec):
-        return DB_PORT if role_of(pod_spec) == "db" else int(self.variables(pod_spec).get("PORT", PLAIN_PORT))
+        """A running container keeps the `PORT` that it has started with, which is also the one that its pod declares."""
+        if role_of(pod_spec) == "db":
+            return DB_PORT
+        return pod_spec["containers"][0]["ports"][0]["containerPort"] if role_of(pod_spec) == "web" else PLAIN_PORT
 
     def variables(self, pod_spec):
         """What a container would get if it started now."""
@@ -219,8 +222,11 @@ class View:
     def from_other_pods(self):
         for role, workload in self.workloads.items():
             labels = workload["spec"]["template"]["metadata"]["labels"]
-            specs = (each["spec"] for each in self.all("NetworkPolicy") if "Ingress" in each["spec"]["policyTypes"])
-            selecting = [spec for spec in specs if _selects(spec["podSelector"].get("matchLabels", {}), labels)]
+            specs = [each["spec"] for each in self.all("NetworkPolicy") if "Ingress" in each["spec"]["policyTypes"]]
+            # Default policies count only where no other policy selects the pod.
+            for own in (labels, labels | {"kybern.io/default-policy": "true"}):
+                if selecting := [spec for spec in specs if _selects(spec["podSelector"].get("matchLabels", {}), own)]:
+                    break
             if not selecting:
                 yield Access("another tenant", role)
             if not selecting or any("from" not in rule for spec in selecting for rule in spec.get("ingress", ())):

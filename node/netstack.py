@@ -76,6 +76,7 @@ from node.proxy.nftables import SERVICE_TABLE, NftablesRouting, ipv6_routing
 from node.proxy.proxier import Proxier
 from node.proxy.published import obstacles
 from node.proxy.published.gate import Gate, follow_programs, in_use_elsewhere
+from node.proxy.published.legacy import InheritedPorts
 from node.proxy.published.rules import PORTS_TABLE
 from node.proxy.reserved import Reserved, reserved_of
 from node.proxy.rules import PREFIX
@@ -201,9 +202,9 @@ class NetworkStack:
             return replace(hosts, name_servers=name_servers, has_cloud=bool(self._live.current.cloud_provider))
 
         others = partial(in_use_elsewhere, shared.nodes, settings.node)
-        gate = Gate(
-            backend, settings.pods if ipv6 is None else ipv6.pods, self._config.data_dir, self._own_addresses, others
-        )
+        pods = settings.pods if ipv6 is None else ipv6.pods
+        inherited = InheritedPorts(self._config.data_dir, pods.version, shared.services.all)
+        gate = Gate(backend, pods, inherited, self._own_addresses, others)
         proxier = self._gates[gate] = Proxier(
             settings.node, shared, gate, flows, clock, self.pods, ipv6, reserved=reserved, problems=self._problems
         )

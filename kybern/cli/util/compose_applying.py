@@ -8,16 +8,18 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
-from kybern.api.wellknown import COMPOSE_VOLUME_SIZE
+from kybern.api.wellknown import COMPOSE_VOLUME_SIZE, LABEL_COMPOSE_PROJECT
 from kybern.cli.util.compose_selection import (
     Selection,
 )
 from kybern.errors import UserError
 
 if TYPE_CHECKING:
+    from kybern.admin.compose.cluster.objects import ProjectClient
     from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
     from kybern.admin.compose.load.project import Project
     from kybern.admin.compose.verbs.up import ApplyOptions
+    from kybern.cli.util.compose_project import TerminalOutput
 
 # With the project's objects, an apply reads its pods, its namespace, the pushed images and the nodes.
 _FURTHER_READS = 4
@@ -206,12 +208,25 @@ def apply_project(
 
     settings = choices.settings(project)
     options = replace(options, all_notes=all_notes, choices=[*options.choices, *choices.words()])
-    selection.act(
-        project.name,
-        lambda client, output: Applier(client, options, output).apply(project, settings, selection.namespace),
-        all_notes=all_notes,
-        connections=len(KINDS) + _FURTHER_READS,
-    )
+
+    async def work(client: ProjectClient, output: TerminalOutput) -> None:
+        await Applier(client, options, output).apply(project, settings, selection.namespace)
+        await _print_closed_ports(client, options, output)
+
+    selection.act(project.name, work, all_notes=all_notes, connections=len(KINDS) + _FURTHER_READS)
+
+
+async def _print_closed_ports(client: ProjectClient, options: ApplyOptions, output: TerminalOutput) -> None:
+    """Say which published ports a host's firewall closes or a program of a host keeps, and how to open them."""
+    from kybern.admin import published_ports  # noqa: PLC0415 - slow
+    from kybern.cli.util.findings import finding_lines  # noqa: PLC0415
+
+    if options.dry_run:
+        return
+    labels = f"{LABEL_COMPOSE_PROJECT}={client.project}"
+    for finding in await published_ports.obstacles(client.api, client.namespace, labels):
+        output.close()
+        typer.echo("\n".join(finding_lines(finding, "Note:  ")), err=True)
 
 
 def with_way_back(
@@ -242,7 +257,12 @@ def roll_back(selection: Selection, options: ApplyOptions, choices: Choices, out
             "--rollback repeats an earlier apply, so it takes no -o and no options for mounts, hosts or names"
         )
     name, _ = (replace(selection, files=()) if selection.name else selection).scope(())
-    selection.act(name, lambda client, output: Applier(client, options, output).roll_back(), all_notes=all_notes)
+
+    async def work(client: ProjectClient, terminal: TerminalOutput) -> None:
+        await Applier(client, options, terminal).roll_back()
+        await _print_closed_ports(client, options, terminal)
+
+    selection.act(name, work, all_notes=all_notes)
 
 
 def print_manifests(selection: Selection, project: Project, options: ApplyOptions, choices: Choices, form: str) -> None:

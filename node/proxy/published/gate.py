@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
 
 from typing_extensions import override
 
@@ -42,12 +41,12 @@ class Gate(RoutingBackend):
         self,
         backend: RoutingBackend,
         pods: Network,
-        data_dir: Path,
+        inherited: InheritedPorts,
         own: Callable[[], Collection[Address]],
         others: Callable[[], Iterator[tuple[Address, str, int]]],
     ) -> None:
         """`own` returns the host's addresses, and `others` the ports that programs of other hosts have."""
-        self.inherited = InheritedPorts(data_dir, pods.version)
+        self.inherited = inherited
         # The published ports that programs of this host have.
         self.in_use: frozenset[tuple[Address, str, int]] = frozenset()
         # Why the table is not as it should be.

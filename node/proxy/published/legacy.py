@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 
 import msgspec
 
 from kybern import atomic_file
+from kybern.api.types import Service
 from kybern.command import CommandError
 from node.network.linux.host_firewall import HostRules, read_rules
 
@@ -23,10 +24,17 @@ log = logging.getLogger(__name__)
 Port = tuple[str, str, int]
 
 
+def of_load_balancers(services: Iterable[Service]) -> set[Port]:
+    """Their ports, which have no route while the nodes are not ready, as after a reboot. Pure."""
+    balancers = (service for service in services if service.spec.type == "LoadBalancer")
+    return {(each.namespace, port.protocol.lower(), port.port) for each in balancers for port in each.spec.ports}
+
+
 class InheritedPorts:
     """Those of one IP version."""
 
-    def __init__(self, data_dir: Path, version: int) -> None:
+    def __init__(self, data_dir: Path, version: int, services: Callable[[], Iterable[Service]]) -> None:
+        self._services = services
         self._file = data_dir / f"inherited-ports-ipv{version}.json"
         self._version = version
         # None from an upgrade until the ports have been chosen.
@@ -58,7 +66,7 @@ class InheritedPorts:
         """
         before = self._ports
         if self.in_force:
-            await asyncio.to_thread(self._review, published)
+            await asyncio.to_thread(self._review, {*published, *of_load_balancers(self._services())})
         return self._ports != before
 
     def _review(self, published: Collection[Port]) -> None:

@@ -271,9 +271,14 @@ def test_an_upgrade_closes_only_the_ports_that_a_rule_names(tmp_path: Path, kind
         as_before_the_upgrade(n1, tmp_path)
         firewall = Firewall(network, kind)
         firewall.add("drop", "tcp", HOST_PORT)
+        # While its only node is not ready, a load balancer has no address.
+        n1.put(
+            "services", service_document("web", WEB, type="LoadBalancer", ports=[{"port": 80, "nodePort": NODE_PORT}])
+        )
         for _ in range(2):
             n1.start()
             n1.ready()
+            publish(network)
             assert [visit(80), visit(NODE_PORT), visit(HOST_PORT)] == [f"a {OUTSIDE}", f"a {OUTSIDE}", ""]
             n1.kill()
         n1.start()

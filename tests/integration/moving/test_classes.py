@@ -40,6 +40,7 @@ async def test_only_the_sources_default_class_becomes_the_targets(site, out):
         await namespace_export.export(Cluster(api, "shop", "tar", Said()), out / "shop", Said(), skip=())
         await make(world, STORAGE_CLASSES, {"metadata": metadata, "provisioner": local["provisioner"]})
         for name in ("usual", "special"):
+            await world.client.delete(resources.INGRESSES, name, "shop")
             await world.client.delete(resources.INGRESS_CLASSES, name)
             await world.client.delete(STORAGE_CLASSES, name)
         options: dict[str, Any] = {}

@@ -25,7 +25,7 @@ _MAX_UNPACKED_BYTES = 64 << 20
 MAX_PACKED_BYTES = MAX_CONTENT_BYTES - 50_000
 
 
-class Stamp(msgspec.Struct, frozen=True):
+class Stamp(msgspec.Struct, frozen=True, omit_defaults=True):
     """The digests by which the next deploy tells whether the user has changed a workload.
 
     `source` is the digest of its input, `output` that of its manifest, and `rules` the version of the conversion.

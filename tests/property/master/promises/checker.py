@@ -98,7 +98,7 @@ class View:
         return bool(self.workloads) and all(len(self.ready_pods(role)) == len(self.pods(role)) == 1 for role in roles)
 
     def listening_port(self, pod_spec):
-        """A running container keeps the `PORT` that it has started with, which is also the one that its pod declares."""
+        """A running container keeps the `PORT` that it has started with, and its pod declares that one."""
         if role_of(pod_spec) == "db":
             return DB_PORT
         return pod_spec["containers"][0]["ports"][0]["containerPort"] if role_of(pod_spec) == "web" else PLAIN_PORT

@@ -254,7 +254,7 @@ def test_all_objects_that_meet_a_condition_are_counted():
     bindings = [{"metadata": {"name": f"b{number}"}, "roleRef": {"name": "edit"}} for number in range(500)]
     conditions = met("0.3.0", objects={"clusterrolebindings": bindings})
     conditions |= {"new-tenant_placement": [""], "tainted-nodes": [""]}
-    assert "(b0, b1 and 498 more)" in sections(conditions)[0]
+    assert "b97, b98 and 401 more)" in " ".join(sections(conditions)[0].split())
 
 
 def install(prefix: Path, version: str, notes: bytes | None) -> None:

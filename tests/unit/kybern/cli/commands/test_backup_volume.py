@@ -1,5 +1,6 @@
 """What the commands do with claims that are backed up together, and with backups that are not consistent."""
 
+import asyncio
 from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any

@@ -27,7 +27,7 @@ from lab.host.names import Names
 from lab.progress import Progress
 
 _MOVE_ROUNDS = 3
-_APPLY = (KYBERN, "apply", "--compose", ".")
+_UP = (KYBERN, "compose", "up", "-d")
 _SERVICE = {"image": "kybern/busybox:1", "command": "sleep 900", "restart": "always", "stop_grace_period": "1s"}
 
 
@@ -43,10 +43,10 @@ def _move_once(lab: Lab, data: Path, project: str) -> tuple[float, Cost, list[fl
     alone = wire.through_pipe(data, data.parents[1])
     os.sync()
     before = [cpu_seconds(lab, *daemon) for daemon in DAEMONS]
-    ours = run(lab, data.parent, *_APPLY, f"--project-name={project}")
+    ours = run(lab, data.parent, *_UP, f"--project-name={project}")
     spent = [cpu_seconds(lab, *daemon) - cpu for daemon, cpu in zip(DAEMONS, before, strict=True)]
     # The start of the service must not slow the next round's tar down.
-    run(lab, data.parent, *_APPLY, f"--project-name={project}", "--wait")
+    run(lab, data.parent, *_UP, f"--project-name={project}", "--wait")
     return alone, ours, spent
 
 

@@ -20,11 +20,6 @@ def page() -> str:
 
 
 def _table(notes: Sequence[Note]) -> str:
-    """The client of 0.4.0 reads the conditions from these comments, in each page whose name begins `upgrade-to-`."""
-    subject, *others = ("if you have", "do this", "or else") if notes[0].otherwise else ("if", "do this")
-    lines = [f"| {subject} <!-- check: {notes[0].when} --> | {' | '.join(others)} |", "|---" * (1 + len(others)) + "|"]
-    for note in notes:
-        mark = " ".join(["check:" if note.ask is None else "ask:", *note.conditions[1:]])
-        cells = filter(None, (f"{note.subject} <!-- {mark} -->", note.advice, note.otherwise))
-        lines.append(f"| {' | '.join(cells)} |")
+    lines = ["| if you have | do this | or else |", "|---|---|---|"]
+    lines += (f"| {note.subject} | {note.advice} | {note.otherwise} |" for note in notes)
     return "".join(f"{line}\n" for line in lines)

@@ -1,5 +1,5 @@
 # Four pods that say who they are, and a Service in front of them. `make up` applies this and asks the Service.
-# kybern/hello:1 and :2 are on the lab's nodes already: they are made from Debian's busybox-static (lab/images.py).
+# kybern/hello:1 and :2 are on the lab's nodes already: they are made from Debian's busybox-static (kybern/host/example_images.py).
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -15,7 +15,6 @@ MAX_ENDPOINTS = 64
 MAX_PUBLISHED_PORTS = 200
 # Why a node has not answered.
 NO_ANSWER = "does not answer"
-OLDER_AGENT = "runs an older version"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +39,7 @@ class Evidence:
     attempts: tuple[Attempt, ...] = ()
     # By node that has answered: the names of the Service's ports that it sends requests to.
     ports: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    # By node that has not answered: `NO_ANSWER` or `OLDER_AGENT`.
+    # By node that has not answered: `NO_ANSWER`.
     silent: Mapping[str, str] = field(default_factory=dict)
     # Whether policies can select the proxy. Under a CNI plugin they see only its node's address.
     proxy_is_pod: bool = True

@@ -521,7 +521,7 @@ NODE_PORT_BLOCKED = _reason("NodePortBlocked")
 # Only `kybern why` and `kybern compose up` say so, because the host's owner may want that.
 PUBLISHED_PORT_CLOSED = _reason("PublishedPortClosed", INTENDED, NEVER_ALERTS)
 PUBLISHED_PORT_IN_USE = _reason("PublishedPortInUse", INTENDED, NEVER_ALERTS)
-# A node has not told whether it reaches the endpoints: it does not answer, or runs an older version.
+# A node has not told whether it reaches the endpoints, because it does not answer.
 CONNECTIONS_UNCHECKED = _reason("ConnectionsUnchecked", NEVER_ALERTS)
 # It names a Service or a port that does not exist.
 BACKEND_MISSING = _reason("BackendMissing")

@@ -14,6 +14,8 @@ import time
 from pathlib import Path
 
 RELEASE = "0.6.0"
+# The oldest release with which this one works together, and from which it upgrades.
+PREVIOUS_RELEASE, PREVIOUS_COMMIT = "0.6.0", "1821643e"
 # In a wheel, next to this module. In a source archive, at its top.
 BUILD_FILE = "BUILD"
 _PACKAGES = ("kybern", "store", "master", "node", "lab")
@@ -52,6 +54,11 @@ def may_be_older(candidate: str, installed: str) -> bool:
     new, old = _position(candidate), _position(installed)
     # A rebase gives several commits the same time.
     return new < old or (new == old and bool(old[1]))
+
+
+def is_too_old(other: str) -> bool:
+    """Whether a version is from before `PREVIOUS_RELEASE`. False for a text that is no version."""
+    return bool(re.match(r"\d+\.\d+\.\d+", other)) and _position(other)[0] < _position(PREVIOUS_RELEASE)[0]
 
 
 def _position(text: str) -> tuple[list[int], str]:

@@ -62,7 +62,7 @@ PACKAGES: dict[str, dict[str, str]] = {
         "ptp": "containernetworking-plugins",
         "pebble": "pebble",
         "named": "bind9",
-        # Legacy (0.2.0): the restic that it used, for the upgrade tests.
+        # Tests read repositories with it, as users do.
         "restic": "restic",
         "pg_ctlcluster": "postgresql",
         "docker-registry": "docker-registry",

@@ -130,8 +130,8 @@ class WatchOptions:
     bookmarks: bool = False
     # WatchList: initial events, then a bookmark annotated `k8s.io/initial-events-end: "true"`.
     send_initial_events: bool = False
-    # Send only one of this many bookmarks; with 0, none.
-    bookmark_every: int = 1
+    # False for a client that learns the revision in another way.
+    periodic_bookmarks: bool = True
     # Send them also while the revision stays the same. They tell a client across a network that its watch is alive.
     repeat_bookmarks: bool = True
     # Of Nodes: leave out changes of nothing but the times of heartbeats.

@@ -23,7 +23,6 @@ from kybern.timing import LONE_MASTER_PATIENCE
 from master.controllers.api.namespaces import Sweep
 from master.controllers.autoscaling.metrics_client import ApiGetter, no_metrics_api
 from master.controllers.main import run_controllers
-from master.controllers.nodes.legacy_tolerations import LegacyTolerationController, rewrite_at_start
 from master.controllers.nodes.monitor import NodeMonitor
 from master.controllers.nodes.relay import Relay
 from master.controllers.reboots.machines import MachineAccess
@@ -87,7 +86,6 @@ class LeaderElectedComponents:
         self._ca_pem = ca_pem
         self._scheduler_config = scheduling
         self._controllers_config = controlling
-        self._disabled = controlling.disabled if controlling is not None else ()
         self._load_ca = authority
         self._ask = ask
         self._sweep = sweep
@@ -100,10 +98,7 @@ class LeaderElectedComponents:
 
     async def run(self) -> None:
         """Campaign and lead until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            if CONTROLLERS in self._components and LegacyTolerationController.name not in self._disabled:
-                tasks.create_task(self._rewrite_tolerations(), name="legacy-tolerations")
-            await self._elector.run(self._lead)
+        await self._elector.run(self._lead)
 
     def _extension(self) -> float:
         if self._is_alone():
@@ -113,10 +108,6 @@ class LeaderElectedComponents:
     def _min_grace(self, node: str) -> float:
         """A node with this master's name is on this machine, which is evidently running."""
         return LONE_MASTER_PATIENCE if node == self._identity and self._is_alone() else 0.0
-
-    async def _rewrite_tolerations(self) -> None:
-        context = ControllerContext(self._controllers, Informers(self._controllers), self._cluster, self._clock)
-        await rewrite_at_start(context)
 
     async def _lead(self, leadership: Leadership) -> None:
         with problems().scope():

@@ -60,11 +60,11 @@ from node.network.policies.compiler import HOOKS, POLICY_TABLE
 from node.network.policies.enforcer import PolicyEnforcer
 from node.network.problems import ObjectProblems
 from node.network.reconciler import NetworkReconciler
-from node.network.settings import DNS_PORT, settings_of
+from node.network.settings import settings_of
 from node.network.source_guard import SOURCE_TABLE, SourceGuard
 from node.proxy import legacy
 from node.proxy.connections import Endpoints, pods_behind, try_endpoints
-from node.proxy.conntrack import Conntrack, ExpectedFlows, KernelConntrack, NoConntrack
+from node.proxy.conntrack import Conntrack, KernelConntrack, NoConntrack
 from node.proxy.health_checks import HealthCheckServer
 from node.proxy.ingress.launcher import ProxyLauncher
 from node.proxy.interface import RoutingBackend
@@ -252,15 +252,6 @@ class NetworkStack:
         bound = await legacy.find_bound([plan.peer.pods for plan in self.paths.plans if plan.path == VXLAN])
         report(set(bound.values()))
         await legacy.follow_bound(bound, report)
-
-    async def _clear_dns_flows(self) -> None:
-        await self.proxier.ready.wait()
-        # Legacy (0.1.0): a client that keeps its socket would stay on the DNS port where its agent listened.
-        address, port = self.settings.dns, self.settings.dns_port
-        try:
-            await KernelConntrack().clear_stale(ExpectedFlows({Target(address, DNS_PORT): {Target(address, port)}}))
-        except OSError as error:
-            log.warning("old UDP flows to the cluster DNS cannot be cleared: %s", error)
 
     async def _follow_settings(self) -> None:
         current = self._live.current
@@ -495,7 +486,6 @@ class NetworkStack:
             "cluster DNS and relays": self.sockets.run,
             "network policies": self.policies.run,
             "egress guard": self._egress.run,
-            "old flows of DNS": self._clear_dns_flows,
             "network settings": self._follow_settings,
             "ingress": self._ingress.run,
         }

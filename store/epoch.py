@@ -96,8 +96,6 @@ class EpochNode(RaftNode):
             await super().propose(command.SerializeToString())
         if machine.new_epoch:
             log.info("a new epoch has begun at revision %d; clients will list again", machine.new_epoch)
-            # Legacy (0.2.0): it can load a snapshot, but could not replay the epoch's command.
-            self.request_snapshot()
             await self._remember_epoch(machine.new_epoch)
         try:
             await asyncio.to_thread(_mark_as_original, data_dir)

@@ -17,8 +17,8 @@ import msgspec
 
 from kybern import pki
 from kybern.admin import saved_keys
-from kybern.admin.host import authorized_keys, join_tokens
-from kybern.admin.host.calls import Ability, Call, Listing, Lists, LogPosition
+from kybern.admin.host import join_tokens
+from kybern.admin.host.calls import Call, Listing, Lists, LogPosition
 from kybern.admin.host.paths import DATA_DIR
 from kybern.admin.host.store_membership import require_no_majority
 from kybern.admin.host.systemd import service_manager
@@ -57,7 +57,7 @@ async def answer(folder: Path, call: str, argument: bytes) -> object:
     result: object
     match call:
         case "abilities":
-            result = [name for name in msgspec.json.decode(argument, type=list[str]) if name in get_args(Ability)]
+            result = msgspec.json.decode(argument, type=list[str])
         case "list-objects":
             result = await _lists(msgspec.json.decode(argument, type=Listing))
         case "invite":
@@ -69,8 +69,6 @@ async def answer(folder: Path, call: str, argument: bytes) -> object:
             result = await asyncio.to_thread(_log_position, folder)
         case "missing-dns-packages":
             result = dns_library.missing(msgspec.json.decode(argument, type=str))
-        case "ssh-keys":
-            result = await asyncio.to_thread(authorized_keys.take_out, msgspec.json.decode(argument, type=list[str]))
         case "keys":
             result = await _keys(folder, msgspec.json.decode(argument, type=str))
         case "until-encrypted":

@@ -67,7 +67,7 @@ SECRET_TYPE_DOCKER_CONFIG_JSON: Final = "kubernetes.io/dockerconfigjson"  # noqa
 
 # Kybern's own.
 LOCAL_PROVISIONER: Final = "kybern.io/local"
-# Legacy (0.2.0): a feature that nodes declare. Its agents know the provisioner's volumes only as `hostPath`.
+# Legacy (0.6.0): its masters provision `local` volumes only on nodes that declare this feature.
 LOCAL_SOURCE_FEATURE: Final = "ProvisionedLocalVolumes"
 VOLUME_IDENTITY: Final = "kybern.io/volume-identity"
 NODE_LOCAL: Final = "kybern.io/node-local"
@@ -76,9 +76,11 @@ STORE_LEASE: Final = "kybern.io/store-lease"
 # On a Service: further names in its namespace, with commas between them. They may hold underscores and dots.
 DNS_NAMES: Final = "kybern.io/dns-names"
 
-# A request with the first HTTP header gets the other two in its answer. They have the id of the restore that has made
-# the cluster, or `NOT_RESTORED`, and the masters' `HOST:PORT` with spaces between them.
+# A request that names its client's version in the first HTTP header gets the others in its answer. They have the
+# master's version, the id of the restore that has made the cluster, or `NOT_RESTORED`, and the masters' `HOST:PORT`
+# with spaces between them.
 HEADER_ASK_CLUSTER: Final = "Kybern-Ask-Cluster"
+HEADER_VERSION: Final = "Kybern-Version"
 HEADER_RESTORE: Final = "Kybern-Restore"
 HEADER_MASTERS: Final = "Kybern-Masters"
 NOT_RESTORED: Final = "none"

@@ -127,7 +127,7 @@ class Destination:
 
     async def names(self, ownership: Ownership | None = None) -> list[str]:
         """Return the sorted names of the destination's repositories."""
-        # Legacy (0.2.0): that version did not register its repositories, so they can be found only in a directory.
+        # Stored (0.2.0): that version did not register its repositories, so they can be found only in a directory.
         ownership = ownership or await self.ownership()
         known = {*ownership.repositories, *([OWNER] if ownership.cluster else [])}
         if is_directory(self.location):

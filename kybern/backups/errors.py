@@ -30,7 +30,6 @@ class NotOwnerError(BackupError):
 
 
 # The whole message of a WrongPasswordError from restic.
-# Legacy (0.2.0): its nodes report a wrong password by this text alone.
 WRONG_PASSWORD = "wrong password"  # noqa: S105 - a message
 _NO_SPACE = ("no space left on device", "disk quota exceeded", "quota exceeded", "minimum free drive threshold")
 

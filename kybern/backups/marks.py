@@ -19,7 +19,7 @@ from kybern.api.records.backups import namespace_uids
 from kybern.api.records.backups.volume_backups import Backup
 from kybern.pb.v1 import node_agent_pb2 as pb
 
-# Legacy (0.2.0): that version treats any snapshot without this tag as a backup, so all snapshots and marks have it.
+# Stored (0.2.0): its backups are the snapshots without this tag, so all later snapshots and marks have it.
 PARTIAL = "partial"
 HOST = "kybern-mark"
 # The tag of a mark that records the retention settings in force when the backup was made. After a restore of the store,
@@ -128,7 +128,7 @@ def classify(snapshots: Sequence[pb.VolumeBackup], cluster: str = "", *, damaged
 def _backup(snapshot: pb.VolumeBackup, mark: pb.VolumeBackup | None, cluster: str) -> Backup:
     """Build a `Backup` from a snapshot and its mark.
 
-    Legacy (0.2.0): backups of that version have no mark, and their time comes from a node's clock.
+    Stored (0.2.0): backups of that version have no mark, and their time comes from a node's clock.
     """
     tags, identity = tags_of(snapshot), tags_of(mark) if mark is not None else {}
     notes = Notes.unpacked(identity.get("notes", ""))

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 
 from kybern import command
-from kybern.backups import damage, legacy, snapshots
+from kybern.backups import damage, snapshots
 from kybern.backups.errors import BackupError, NoRepositoryError
 from kybern.backups.restic import OPEN_TIMEOUT, Restic
 from kybern.config.rules.volume_backup import is_directory
@@ -24,7 +24,6 @@ Steps = Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse]]
 
 # The repository that records which cluster owns the destination. No namespace can have such a name.
 OWNER = "_owner"
-UNKNOWN_STEP = "does not know the step"
 # The errors of `find` that are harmless: the destination does not exist yet, or has folders of other programs, such as
 # lost+found.
 _NOT_OURS = ("No such file or directory", "Not a directory", "Permission denied")
@@ -54,8 +53,6 @@ class RepositorySteps:
             Step.SNAPSHOTS: lambda request: snapshots.read(self._restic(request)), Step.MARK: self._mark,
             Step.FIND_KEY: self._find_key, Step.ADD_KEY: self._add_key, Step.REMOVE_KEY: self._remove_key,
             Step.LOCKS: self._locks, Step.UNLOCK: self._unlock,
-            Step.LIST: lambda request: legacy.list_backups(self._restic(request)),
-            Step.FORGET: lambda request: legacy.forget(self._restic(request), request),
         }  # fmt: skip
 
     async def run(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
@@ -65,7 +62,7 @@ class RepositorySteps:
             BackupError: with the reason in words for the user.
         """
         if request.step not in self._steps:
-            raise BackupError(f"this node {UNKNOWN_STEP} {request.step}")
+            raise BackupError(f"this node does not know the step {request.step}")
         return await self._steps[request.step](request) or pb.VolumeResponse()
 
     def _restic(self, request: pb.VolumeRequest) -> Restic:

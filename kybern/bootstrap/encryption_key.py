@@ -1,4 +1,4 @@
-"""Legacy (0.6.0): gives the masters of an unencrypted cluster one key. Writes `master.yaml` and the encryption file.
+"""Stored (0.6.0): gives the masters of an unencrypted cluster one key. Writes `master.yaml` and the encryption file.
 
 Each master derives the key at its start from the key of service account tokens, which all masters have. So they agree
 without SSH and in any order. A master only reads with that key, until `master.encryption.keeper` has seen that all do.

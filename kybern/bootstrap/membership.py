@@ -197,7 +197,7 @@ def _store_config_with_members(folder: Path, file: ClusterFile, names: Iterable[
 
 
 def enable_joining(folder: Path) -> bool:
-    """Legacy (0.1.0): enables joining on a master that it configured. Returns whether anything changed.
+    """Stored (0.1.0): enables joining on a master that it configured. Returns whether anything changed.
 
     Raises:
         UserError: when a file cannot be read or written.

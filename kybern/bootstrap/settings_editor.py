@@ -10,11 +10,9 @@ import yaml
 from typing_extensions import override
 
 from kybern.api.errors import StatusError
-from kybern.api.records.routes.administration import UPGRADE_HINT
 from kybern.client.rest import Api
 from kybern.config import retention, settings
 from kybern.document import Document
-from kybern.errors import UserError
 
 _CONFIG_MAPS = f"/api/v1/namespaces/{settings.NAMESPACE}/configmaps"
 _MAX_ATTEMPTS = 5
@@ -46,14 +44,8 @@ async def read(api: Api) -> StoredSettings:
 
     Raises:
         StatusError: the API refuses.
-        UserError: the master is too old.
     """
-    try:
-        file = (await api.get("/configz", {}))["file"]
-    except StatusError as error:
-        if error.code != 404:
-            raise
-        raise UserError("this master does not know stored settings", UPGRADE_HINT) from error
+    file = (await api.get("/configz", {}))["file"]
     try:
         return StoredSettings(await api.get(f"{_CONFIG_MAPS}/{settings.NAME}", {}), file)
     except StatusError as error:

@@ -138,8 +138,7 @@ async def _search(api: Searcher, path: str, query: Mapping[str, str], patience: 
     except TimeoutError:
         return None, f"it was not listed within {patience:g} s"
     except StatusError as error:
-        # Legacy (0.2.0): that version has no trash, and answers 404 for its route.
-        return None, "" if error.code == 404 else _FORBIDDEN if error.reason == Reason.FORBIDDEN else error.message
+        return None, _FORBIDDEN if error.reason == Reason.FORBIDDEN else error.message
 
 
 async def _permitted(api: Lister, resource: Resource, namespace: str) -> list[bytes] | None:

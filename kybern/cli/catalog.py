@@ -20,8 +20,8 @@ SECTIONS = {
         "reset",
     ),
 }
-# The commands that help does not show, each with its module: released spellings, and one for programs.
-HIDDEN = {"apply": "compose_legacy", "delete": "compose_legacy", "call": "call"}
+# The command for programs, which help does not show.
+HIDDEN = ("call",)
 # The subcommands that have modules of their own: by group and name, the module and its function or `typer.Typer`.
 # The commands of a `typer.Typer` without a name are added to the group itself.
 SUBCOMMANDS = {
@@ -62,14 +62,5 @@ SUBCOMMANDS = {
         "lock-out": ("cluster_keys", "lock_out"),
         "replace-ca": ("cluster_keys", "replace_ca"),
         "encrypt": ("cluster_keys", "encrypt"),
-    },
-}
-# Released spellings that help does not show: by group and name, the module and the function that they run.
-ALIASES = {
-    "backup": {"verify": ("store", "compare_snapshot")},
-    "volume": {
-        "backup": ("backup_volume", "run_backup"),
-        "list": ("backup_volume", "list_backups"),
-        "restore": ("backup_volume", "restore"),
     },
 }

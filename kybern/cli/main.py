@@ -63,10 +63,3 @@ def main() -> int:
         return run(sys.argv[1:])
     finally:
         gc.freeze()
-
-
-def __getattr__(name: str) -> typer.Typer:
-    """Legacy (0.1.0): `app`, the whole program, under the name that it offers."""
-    if name == "app":
-        return application()
-    raise AttributeError(name)

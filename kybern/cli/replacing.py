@@ -1,11 +1,9 @@
 """Installs another version on this host and restarts the daemons; rolls back if they do not serve.
 
-It uses only the standard library, since it runs from the new version's wheel, with the old one still installed:
+It uses only the standard library and `kybern.version`, since it runs from the new version's wheel, with the old one
+still installed:
 
     PYTHONPATH=kybern-X.whl /opt/kybern/bin/python -m kybern.cli.replacing kybern-X.whl
-
-Legacy (0.1.0): it left the CA keys on the first master, from which the others fetch them.
-They do so here, once that master has been upgraded.
 """
 
 from __future__ import annotations
@@ -23,6 +21,8 @@ import time
 import zipfile
 from collections.abc import Sequence
 from pathlib import Path
+
+from kybern.version import PREVIOUS_COMMIT, PREVIOUS_RELEASE, is_too_old
 
 ETC = Path("/etc/kybern")
 UNITS = Path("/etc/systemd/system")
@@ -49,6 +49,7 @@ def replace(wheel: Path, prefix: Path) -> None:
     if not (prefix / "pyvenv.cfg").exists():
         # A rollback replaces the whole prefix.
         raise UpgradeError(f"{prefix} is not a virtual environment of Kybern's own; install with deploy/install.sh")
+    refuse_jump(prefix)
     print("installing the new version", flush=True)
     try:
         discard_outdated(prefix)
@@ -68,6 +69,16 @@ def replace(wheel: Path, prefix: Path) -> None:
     # pip syncs nothing: a power cut must not find the new version unwritten and the old one gone.
     _sync(prefix)
     _discard(previous)
+
+
+def refuse_jump(prefix: Path) -> None:
+    """Raise UpgradeError if the installed version is too old to upgrade from. `install.sh` calls this too."""
+    for path in prefix.glob("lib/python*/site-packages/kybern-*.dist-info"):
+        if is_too_old(installed := path.stem.partition("-")[2]):
+            raise UpgradeError(
+                f"nothing was changed, because this version cannot upgrade from {installed}. "
+                f"First upgrade every machine to {PREVIOUS_RELEASE} in the same way; it is the commit {PREVIOUS_COMMIT}"
+            )
 
 
 def older_libraries(previous: Path, prefix: Path) -> list[str]:
@@ -259,15 +270,6 @@ def _install(wheel: Path, prefix: Path) -> None:
             records = prefix.glob("lib/python*/site-packages/kybern-*.dist-info/direct_url.json")
             if not any(digest in record.read_text() for record in records):
                 _run(*pip, *options, f"{wheel.as_uri()}#sha256={digest}")
-    if (ETC / "master.yaml").exists() and not (ETC / "pki" / "ca.key").exists():
-        try:
-            _run(kybern, "certs", "renew", "--authority")
-        except subprocess.CalledProcessError as error:
-            # It serves without them, as it did before.
-            remedy = "upgrade the first master, then run `kybern certs renew --authority` here"
-            print(
-                f"note: this master cannot issue certificates yet: {remedy} ({_describe_error(error)})", file=sys.stderr
-            )
     _run(kybern, "install", *(["--node"] if (ETC / "node.yaml").exists() else []))
 
 

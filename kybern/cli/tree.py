@@ -14,7 +14,7 @@ from typer.core import TyperCommand, TyperGroup
 from typing_extensions import override
 
 from kybern.cli.arguments import HELP_OPTIONS
-from kybern.cli.catalog import ALIASES, HIDDEN, SECTIONS, SUBCOMMANDS
+from kybern.cli.catalog import HIDDEN, SECTIONS, SUBCOMMANDS
 from kybern.cli.help import rendering
 from kybern.cli.refusals import REFUSED
 from kybern.cli.util.options import global_options
@@ -142,12 +142,10 @@ def _add(group: typer.Typer, name: str, implementation: Any, *, hidden: bool = F
 
 @cache
 def _assemble(name: str) -> Any:
-    """Import a top-level command, and give it its aliases and the subcommands from other modules, once."""
-    command = _load(HIDDEN.get(name, name), name)
+    """Import a top-level command, and give it the subcommands from other modules, once."""
+    command = _load(name, name)
     for subcommand, (module, attribute) in SUBCOMMANDS.get(name, {}).items():
         _add(command, subcommand, _load(module, attribute))
-    for alias, (module, function) in ALIASES.get(name, {}).items():
-        command.command(alias, hidden=True)(_load(module, function))
     return command
 
 

@@ -84,6 +84,8 @@ class KnownCluster:
     restore_id: str | None = None
     learned: tuple[str, ...] = ()
     is_fresh: bool = False
+    # Whether the version of its masters has been checked.
+    is_checked: bool = False
     # Whether the last command has turned away from the context's server, and this one has not checked that server yet.
     is_in_doubt: bool = False
     on_learn: Callable[[], None] = lambda: None
@@ -326,9 +328,7 @@ class Failover:
         if server == self._access.server and not (self.known.is_fresh or self.known.is_in_doubt):
             # The user has chosen this server, so its cluster is the right one.
             return is_ready
-        # Legacy (0.5.0): its masters do not name their restore, so the kubeconfig's word has to do.
-        is_vouched_for = HEADER_RESTORE not in headers and server in self._named
-        if not is_vouched_for and _restore_id_in(headers) != restore_id_of(self._access):
+        if _restore_id_in(headers) != restore_id_of(self._access):
             remedy = "if you mean to use that one, get a new kubeconfig"
             raise NoAnswerError(f"the API at {server} belongs to another cluster with the same CA ({remedy})")
         return is_ready

@@ -176,7 +176,7 @@ class Keyring:
 class MasterKeyring(Keyring):
     """The keys of a master's file, as read at the start; none without a file.
 
-    Legacy (0.6.0): a file that waits for the other masters is read again before each write of a Secret. So all of a
+    Stored (0.6.0): a file that waits for the other masters is read again before each write of a Secret. So all of a
     master's processes begin to encrypt at one moment, and without a restart.
     """
 

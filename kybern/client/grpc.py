@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from functools import partial
 from typing import Any, TypeVar
 
 import grpc
@@ -21,7 +20,6 @@ from typing_extensions import override
 from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.api.resources import Resource
-from kybern.client.heartbeats import GrpcStream, Stream
 from kybern.client.interface import (
     DEFAULT_OPTIONS,
     Client,
@@ -85,15 +83,6 @@ class GrpcClient(Client):
             StatusError: the master refuses, or none answers.
         """
         return await self._call(lambda master: call(master.channel), again=True)
-
-    async def heartbeat_streams(self) -> Mapping[str, Callable[[], Stream]]:
-        """A way to open a stream of heartbeats to each connected master (`kybern.client.heartbeats`).
-
-        Raises:
-            StatusError: 503 when there is none for some seconds.
-        """
-        connected = await self._masters.connected()
-        return {m.address: partial(GrpcStream, m.channel, m.address, self._masters.set_keepalive) for m in connected}
 
     @override
     async def get(self, resource: Resource, name: str, namespace: str = "", *, subresource: str = "") -> bytes:

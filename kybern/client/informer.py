@@ -62,14 +62,9 @@ class Informer(Generic[T]):
         labels: str = "",
         fields: str = "",
         backoff: Backoff | None = None,
-        may_be_forbidden: bool = False,
     ) -> None:
-        """With `may_be_forbidden`, a refusal is no finding; the informer still keeps asking."""
-        self._may_be_forbidden = may_be_forbidden
         self.kind = kind
         self.revision = 0
-        # Whether the last failure was that the API server does not know the kind.
-        self.unserved = False
         # Why the cache is not being kept up to date; None while it is, and before the first attempt.
         self.error: Exception | None = None
         # The metadata of objects that exist but do not fit the view. The cache keeps their last good state, if any.
@@ -158,7 +153,6 @@ class Informer(Generic[T]):
                     relist = False
                 await self._watch()
             except StatusError as error:
-                self.unserved = error.reason == Reason.NOT_FOUND
                 if error.reason in (Reason.EXPIRED, Reason.GONE):
                     log.info("%s: the watch's revision %d is gone, listing again", self.kind, self.revision)
                     relist = True
@@ -169,8 +163,7 @@ class Informer(Generic[T]):
             except Exception as error:
                 log.exception("%s: listing or watching failed", self.kind)
                 self.error, relist = error, True
-            forbidden = isinstance(self.error, StatusError) and self.error.reason == Reason.FORBIDDEN
-            if self.error is not None and not (forbidden and self._may_be_forbidden):
+            if self.error is not None:
                 report_stale_cache(self.kind.resource, self.error)
             wait = self._backoff.next()
             log.info("%s: %s; trying again in %.1f s", self.kind, self.error, wait)

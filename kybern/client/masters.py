@@ -35,8 +35,6 @@ _OPTIONS: list[tuple[str, Any]] = [
 _CONNECT_TIMEOUT = 5.0
 # How long a master that could not answer is tried last.
 _COOLDOWN = 2.0
-# Legacy (0.2.0): a released constant; `kybern.timing` has what replaces it.
-RECONNECT_INTERVALS = (4.0, 12.0)
 
 
 class Master:
@@ -90,7 +88,6 @@ class Masters:
         self._configured = self._addresses = list(addresses)
         self._tls = tls
         self._masters: list[Master] = []
-        self._keepalive = _KEEPALIVE
         # Whether the outage has been logged.
         self._away = False
         # Clients that start together do not begin with the same master.
@@ -100,7 +97,7 @@ class Masters:
         return len(self._addresses)
 
     def _open(self, address: str) -> Master:
-        return Master(address, self._tls, self._keepalive)
+        return Master(address, self._tls, _KEEPALIVE)
 
     async def pick(self) -> Master:
         """A connected master.
@@ -183,24 +180,6 @@ class Masters:
         """Close the connections."""
         for master in self._masters:
             await master.channel.close()
-
-    # --- Legacy (0.2.0): released methods by which its agents paced themselves. Nothing waits in them.
-
-    @property
-    def crowded(self) -> bool:
-        """Whether `set_keepalive` has asked for fewer pings."""
-        return self._keepalive > _KEEPALIVE
-
-    def set_keepalive(self, seconds: float) -> None:
-        """Ping every so many seconds on the connections that are opened from now on, or as usual with 0."""
-        self._keepalive = max(seconds, _KEEPALIVE)
-
-    def starting(self) -> contextlib.AbstractAsyncContextManager[None]:
-        """The block in which a list is read or a watch starts."""
-        return contextlib.nullcontext()
-
-    async def pause(self) -> None:
-        """Returns when a list or a watch may start, which is at once."""
 
 
 async def _any_change(states: _States) -> None:

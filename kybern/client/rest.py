@@ -36,6 +36,7 @@ from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.formats import packing
 from kybern.linux import memory_file
 from kybern.tls_client import context_trusting
+from kybern.version import PREVIOUS_RELEASE, RELEASE, from_git_version, is_too_old
 
 _T = TypeVar("_T")
 
@@ -49,7 +50,7 @@ _MIN_BULK_BYTES = 16 << 10
 _ENCODINGS = f"gzip, deflate, {packing.ENCODING}"
 # Leaves out the check of the store, which takes seconds on every master while the store elects a leader.
 _PROBE = "/readyz?exclude=etcd"
-_ASK_CLUSTER = {wellknown.HEADER_ASK_CLUSTER: "true"}
+_ASK_CLUSTER = {wellknown.HEADER_ASK_CLUSTER: RELEASE}
 _IF_CAS_WERE_REPLACED = (
     "If the cluster's CAs have been replaced, run `kybern cluster up`, or ask an administrator for a new kubeconfig"
 )
@@ -337,6 +338,9 @@ class Api:
                 async with session.request(
                     method, url, data=body, headers=headers, timeout=timeout, trace_request_ctx=attempt, **route
                 ) as answer:
+                    # A write that has succeeded must not be reported as refused.
+                    if not self._failover.known.is_checked and (method == "GET" or answer.status >= 300):
+                        await self._refuse_old_master(attempt.server, answer.headers)
                     self._failover.learn(answer.headers)
                     if self._access.on_warning is not None:
                         for header in answer.headers.getall("Warning", ()):
@@ -347,6 +351,22 @@ class Api:
         finally:
             if session is not shared:
                 await session.close()
+
+    async def _refuse_old_master(self, server: str, headers: Mapping[str, str]) -> None:
+        """Raise StatusError if a master is too old for this client. Another Kubernetes passes."""
+        known = self._failover.known
+        known.is_checked, version = True, headers.get(wellknown.HEADER_VERSION, "")
+        # Legacy (0.6.0): its masters name their restore, and not their version.
+        if not version and wellknown.HEADER_RESTORE not in headers:
+            with contextlib.suppress(errors.StatusError, LookupError, TypeError, ValueError):
+                answer = await self._request("GET", "/version", {}, None, "application/json", _CONNECT_TIMEOUT)
+                version = from_git_version(json.loads(answer)["gitVersion"])
+        if is_too_old(version):
+            known.is_checked = False
+            raise errors.bad_request(
+                f"the master at {server} runs Kybern {version}, and this client needs {PREVIOUS_RELEASE} or later; "
+                "`kybern cluster upgrade` says how to get there"
+            )
 
     def _authorization(self) -> dict[str, str]:
         return {"Authorization": f"Bearer {self._access.token}"} if self._access.token else {}

@@ -55,8 +55,6 @@ class RevocationFollower:
             kinds.CONFIG_MAPS,
             namespace=REVOCATIONS_NAMESPACE,
             fields=f"metadata.name={REVOCATIONS}",
-            # Legacy (0.2.0): its masters do not let nodes read this ConfigMap.
-            may_be_forbidden=True,
         )
         changed = asyncio.Event()
         informer.on_change(lambda old, new: changed.set())

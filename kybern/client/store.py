@@ -189,9 +189,3 @@ def prefix_end(prefix: bytes) -> bytes:
         if prefix[at] < 0xFF:
             return prefix[:at] + bytes((prefix[at] + 1,))
     return b"\0"
-
-
-# Legacy (0.1.0): the released names of the errors.
-Compacted = CompactedError
-StoreUnavailable = StoreUnavailableError
-StoreRefused = StoreRefusedError

@@ -19,7 +19,7 @@ _API_VERSION = "apiserver.config.k8s.io/v1"
 _KIND = "EncryptionConfiguration"
 _KEY_SIZES = {"aescbc": (16, 24, 32), "aesgcm": (16, 24, 32), "secretbox": (32,)}
 IDENTITY = "identity"
-# Legacy (0.6.0): the first line of the file in which a master of an unencrypted cluster gets its key. It tells that
+# Stored (0.6.0): the first line of the file in which a master of an unencrypted cluster gets its key. It tells that
 # file from one in which a user has chosen plain text.
 WAITING = "# Kybern encrypts with the first key as soon as every master can read with it.\n"
 

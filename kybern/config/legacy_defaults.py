@@ -1,4 +1,4 @@
-"""Legacy (0.6.0): carries the settings of a cluster of that release or an earlier one over to today's defaults. Pure.
+"""Stored (0.6.0): carries the settings of a cluster of that release or an earlier one over to today's defaults. Pure.
 
 Those releases gave nine settings a second default, which held where a host's file lacked the setting. The first of the
 masters' migrations (`master/migrations/table.py`) stores what `migrated` returns, and so does a restore of a backup.

@@ -77,11 +77,11 @@ class MasterReport(View):
     certificates: tuple[Certificate, ...] = ()
     # The cluster settings in force there.
     settings: Document | None = None
-    # The revocations that it enforces; None from a version that knows none.
+    # The revocations that it enforces; None if it cannot be asked.
     revocations: dict[str, str] | None = None
     # Whether it encrypts the Secrets that it writes; None from a version that does not say.
     encrypts_secrets: bool | None = None
-    # Whether it refuses what a removed user has made.
+    # Legacy (0.6.0): its masters name each master for which this is false as one that accepts what a removed user made.
     knows_makers: bool = False
     # The names of the encryption keys that it can read with.
     encryption_keys: tuple[str, ...] = ()
@@ -372,7 +372,9 @@ def version_skew(versions: Iterable[str]) -> list[Finding]:
         return []
     each = ", ".join(f"{number} on {version}" for version, number in counts.most_common())
     cause = f"An upgrade has not reached every machine: the daemons run different versions ({each})."
-    step = Next("Finish the upgrade with `kybern cluster upgrade`, or on a master", "sudo kybern upgrade SOURCE")
+    step = Next(
+        "Finish the upgrade with `kybern cluster upgrade`, or on each machine", "sudo kybern upgrade --here SOURCE"
+    )
     return [Finding(VERSION_SKEW, cause, step, CLUSTER, severity=_WARNING)]
 
 

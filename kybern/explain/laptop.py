@@ -32,7 +32,7 @@ _COUNTERPARTS: tuple[tuple[str, FindingReason | None, Next], ...] = (
     (r"systemctl start kybern-.*", reasons.NO_QUORUM, Next(_RECOVER, "kybern cluster recover")),
     (r"systemctl start kybern-.*", None, Next(_START, _UP)),
     (r"systemctl status kybern-\w+", None, Next(_SEE, "kybern cluster status")),
-    (r"kybern upgrade SOURCE", None, Next("Upgrade all machines", "kybern cluster upgrade")),
+    (r"kybern upgrade --here SOURCE", None, Next("Upgrade all machines", "kybern cluster upgrade")),
     (r"kybern install --dns-provider \S+", None, Next("Install it on the masters; no restart is needed", _UP)),
     (r"kybern token create", reasons.NO_NODES, Next("Add a node", _ADD)),
     (r"kybern token create --master", reasons.NO_SPARE_MASTER, Next("Add a third master", f"{_ADD} --masters 3")),

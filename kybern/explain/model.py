@@ -57,7 +57,7 @@ class Explanation(View, omit_defaults=False):
     hints: tuple[str, ...] = ()
 
     def on_the_wire(self) -> Explanation:
-        """As the API sends it. Legacy (0.2.0): its clients refuse a state that they do not know."""
+        """As the API sends it, with a flag in place of the state `UNKNOWN`."""
         return replace(self, state=State.WAITING, unknown=True) if self.state is State.UNKNOWN else self
 
 

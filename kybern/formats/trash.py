@@ -61,7 +61,7 @@ class Claim(msgspec.Struct, frozen=True):
     # Whether the data is a replicated copy that is not known to have been the last primary.
     secondary: bool = False
     # Whether a restore or import has replaced the files, and the claim has lived on.
-    # Legacy (0.3.0): its agents do not say.
+    # Stored (0.3.0): its agents do not say.
     replaced: bool | None = None
     # The UID of the claim's namespace; empty if that is unknown.
     namespace_uid: str = ""

@@ -15,10 +15,9 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.volume_binding import StorageObject, claim_key
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.records import record_json, replication
-from kybern.api.records.nodes.reboots import DRAIN, DRAINED, LEAVE_SECONDS, Turn
+from kybern.api.records.nodes.reboots import DRAIN, LEAVE_SECONDS, Turn
 from kybern.api.types import Node, Object, Pod, decode
 from kybern.api.types.pods import MIRROR
-from kybern.api.wellknown import LABEL_EXCLUDE_FROM_LOAD_BALANCERS
 from kybern.client.interface import Client
 from kybern.errors import UserError
 
@@ -54,11 +53,7 @@ async def cordon(client: Client, node: str, *, on: bool = True) -> bool:
     current = decode(await client.get(resources.NODES, node), Node)
     if current.spec.unschedulable == on:
         return False
-    patch: dict[str, object] = {"spec": {"unschedulable": on}}
-    # Legacy (0.3.0): after a downgrade, no master takes this label off.
-    if not on and current.metadata.labels.get(LABEL_EXCLUDE_FROM_LOAD_BALANCERS) == DRAINED:
-        patch["metadata"] = {"labels": {LABEL_EXCLUDE_FROM_LOAD_BALANCERS: None}}
-    await client.patch(resources.NODES, node, patch)
+    await client.patch(resources.NODES, node, {"spec": {"unschedulable": on}})
     return True
 
 
@@ -85,7 +80,7 @@ async def evict(client: Client, node: str, report: Callable[[str], object]) -> i
                     await asyncio.sleep(LEAVE_SECONDS)
                     return len(first)
                 if turn.pods is None and time() - since > _ANSWER_TIMEOUT:
-                    # Legacy (0.3.0): its masters drain no node, and the node itself cannot see the replacements.
+                    # The masters have no leader, and the node itself cannot see the replacements.
                     refusals = [await evict_pod(client, pod) for pod in left.values() if not pod.deleting]
                     note = next(filter(None, refusals), "no master has begun, so all pods are evicted at once")
             except StatusError as error:

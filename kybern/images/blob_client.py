@@ -21,7 +21,6 @@ from kybern.rpc.streams import send
 
 # The code of a node whose disk is too full, and that of an agent that does not have the service.
 NO_ROOM = 507
-UNSUPPORTED = 405
 _CALL_TIMEOUT = 10.0
 # Seconds for which a transfer may make no progress; the slowest transfer, in bytes per second.
 STALL_TIMEOUT = 60.0

@@ -221,7 +221,6 @@ class _Push:
         self._progress = progress
         self._blobs = manifests.blobs_of(variants)
         self._sent: list[Blob] = []
-        self._packs = True
         # The blobs of an archive share one file, so the threads of uploads read in turn.
         self._reading = threading.Lock()
 
@@ -282,17 +281,8 @@ class _Push:
 
     async def _upload(self, blob: Blob, title: str) -> None:
         query = {"name": self._name, "digest": blob.digest, "size": str(blob.size)}
-        if self._packs:
-            blocks = (await packing.blocks_of(chunk) async for chunk in self._read(blob, title))
-            try:
-                await self._api.upload(manifests.BLOB_PATH, {**query, packing.PARAMETER: "true"}, blocks)
-                return
-            except StatusError as error:
-                # Legacy (0.4.0): its masters refuse the parameter of a packed blob.
-                if "the parameters must be" not in error.message:
-                    raise
-                self._packs = False
-        await self._api.upload(manifests.BLOB_PATH, query, self._read(blob, title))
+        blocks = (await packing.blocks_of(chunk) async for chunk in self._read(blob, title))
+        await self._api.upload(manifests.BLOB_PATH, {**query, packing.PARAMETER: "true"}, blocks)
 
     async def _missing(self) -> list[Blob]:
         body = msgspec.json.encode(BlobList(self._blobs))

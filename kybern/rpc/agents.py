@@ -35,7 +35,7 @@ _CREDENTIALS = struct.Struct("3i")
 
 
 class AgentAddress(NamedTuple):
-    """A node, and the `host:port` of its agent. Legacy (0.2.0): its masters do not give nodes the name."""
+    """A node, and the `host:port` of its agent."""
 
     node: str
     address: str

@@ -36,7 +36,6 @@ class Reader:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._watches = itertools.count()
 
     async def get(self, target: Target, resource_version: str) -> bytes:
         """One object, or its subresource."""
@@ -207,8 +206,7 @@ class Reader:
             initial = list(cache.candidates(selection))
         watcher = cache.watch(selection, since, cacher.revision, skip_heartbeats=options.skip_heartbeats)
         watcher.repeats_bookmarks = options.repeat_bookmarks
-        # Watches that start together, as after a restart, must not get their rare bookmarks together.
-        cache.send_bookmarks(watcher, options.bookmark_every, next(self._watches))
+        cache.bookmarked.update([watcher] if options.periodic_bookmarks else ())
         if options.on_start is not None:
             options.on_start(watcher.is_current)
         try:

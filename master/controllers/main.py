@@ -49,7 +49,6 @@ from master.controllers.network.ingresses import IngressController
 from master.controllers.network.load_balancers import LoadBalancerController
 from master.controllers.network.proxy_service import ProxyServiceController
 from master.controllers.nodes.draining import DrainController
-from master.controllers.nodes.legacy_tolerations import LegacyTolerationController
 from master.controllers.nodes.lifecycle import NodeLifecycleController
 from master.controllers.nodes.monitor import NodeMonitor
 from master.controllers.nodes.power_off import PowerOffController
@@ -138,7 +137,6 @@ TABLE: Mapping[str, ControllerFactory] = {
         NodeRoleController,
         PublicAddressController,
         TaintEvictionController,
-        LegacyTolerationController,
         PodGarbageCollector,
         CrdController,
         ApiServiceController,

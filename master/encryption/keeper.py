@@ -72,7 +72,7 @@ class Keeper:
             log.info("this master has purged the values that were rewritten")
 
     async def _begin_writing(self) -> None:
-        """Legacy (0.6.0): write with the key of `encryption_key.provide`, once no master would fail to decrypt."""
+        """Stored (0.6.0): write with the key of `encryption_key.provide`, once no master would fail to decrypt."""
         if (path := self._config.encryption) is None:
             return
         key = await asyncio.to_thread(encryption_key.waiting_key, path)

@@ -107,14 +107,14 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
     async def revocations(self) -> bytes:
         """Ask all masters which credential revocations they enforce, and return a `RevocationStatus` as JSON."""
         plane = await self.gather()
-        answers = {name: report.revocations for name, report in plane.masters.items() if report is not None}
+        reports = {name: report for name, report in plane.masters.items() if report is not None}
+        answers = {name: report.revocations for name, report in reports.items() if report.revocations is not None}
         status = RevocationStatus(
             now=self._server.clock.now(),
             members=tuple(self._members if self._config.name in self._members else plane.masters),
-            enforced={name: revocations for name, revocations in answers.items() if revocations is not None},
+            enforced=answers,
             silent=tuple(name for name in plane.masters if name not in answers),
-            outdated=tuple(name for name, revocations in answers.items() if revocations is None),
-            know_makers=tuple(name for name, report in plane.masters.items() if report and report.knows_makers),
+            know_makers=tuple(answers),
         )
         return msgspec.json.encode(status)
 
@@ -138,7 +138,7 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         self._update_members([status for status in statuses if status is not None and status.members])
         masters, clocks = {}, {}
         for name, (report, offset) in zip(hosts, answers, strict=True):
-            # Legacy (0.2.0): its masters cannot say whether they are ready. Nor can one that is not trusted.
+            # A master whose certificate has expired cannot say whether it is ready.
             masters[name] = (
                 report if report is None or report.name else replace(report, name=name, ready=name in registered)
             )
@@ -202,7 +202,7 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
                     reasons.CERTIFICATE_EXPIRED, cause, Next(f"Renew it on {name}", "sudo kybern certs renew", name)
                 )
                 return replace(_NO_REPORT, findings=(finding,)), math.nan
-            return _NO_REPORT if error.code() is grpc.StatusCode.UNIMPLEMENTED else None, math.nan
+            return None, math.nan
         except (StartupError, msgspec.DecodeError):
             return None, math.nan
         if report.name != name:

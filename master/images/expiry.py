@@ -60,7 +60,7 @@ class BackupNeeds(Frozen):
         """The needs of the kept backups, and of one that has `begun` and copies the layers of all images."""
         codes, times = set[str](), [begun] if begun is not None else []
         for backup in backups:
-            # Legacy (0.3.0): its backups lack the tag, as do those during which a workload could not be read.
+            # Stored (0.3.0): its backups lack the tag, as do those during which a workload could not be read.
             if (text := backup.tags.get(_RUNNING)) is None:
                 times.append(backup.time)
             else:

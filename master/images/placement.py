@@ -53,8 +53,6 @@ class Survey:
     stored: dict[Agent, dict[Blob, StoredBlob]] = field(default_factory=dict)
     # Why others have not answered.
     silent: dict[Agent, str] = field(default_factory=dict)
-    # Agents of a version that knows no pushed images.
-    outdated: list[Agent] = field(default_factory=list)
 
     def holders(self, blob: Blob) -> list[Agent]:
         """The nodes that have a blob. A file of another size is no copy."""

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, 
 
 from kybern.api import errors
 from kybern.api.errors import StatusError
-from kybern.images.blob_client import NO_ROOM, UNSUPPORTED, BlobClient, StoredBlob
+from kybern.images.blob_client import NO_ROOM, BlobClient, StoredBlob
 from kybern.images.manifests import Blob
 from master.images.placement import Agent, Survey
 
@@ -40,8 +40,6 @@ class Replicas:
         for agent, answer in zip(agents, await asyncio.gather(*map(ask, agents)), strict=True):
             if not isinstance(answer, StatusError):
                 survey.stored[agent] = {stored.blob: stored for stored in answer}
-            elif answer.code == UNSUPPORTED:
-                survey.outdated.append(agent)
             else:
                 survey.silent[agent] = answer.message
         return survey

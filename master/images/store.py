@@ -149,8 +149,6 @@ class ImageStore:
         if copies < placement.COPIES:
             node = next(iter(survey.stored)).node
             warnings.append(f"only {node} has the image; it is copied as soon as a second node is Ready")
-        if survey.outdated:
-            warnings.append(f"{survey.outdated[0].node} cannot run pushed images until Kybern is upgraded there")
         platforms = [variant.platform for variant in image.variants]
         architectures = {agent.architecture for agent in self.replicas.agents()}
         if others := unable_to_run(platforms, architectures):

@@ -1,4 +1,4 @@
-"""Legacy (0.6.0): gives its Compose projects the default policies that keep them apart. Writes NetworkPolicies."""
+"""Stored (0.6.0): gives its Compose projects the default policies that keep them apart. Writes NetworkPolicies."""
 
 from __future__ import annotations
 

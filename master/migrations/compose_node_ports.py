@@ -1,4 +1,4 @@
-"""Legacy (0.6.0): takes the node ports from the load balancers of its Compose projects. Writes Services."""
+"""Stored (0.6.0): takes the node ports from the load balancers of its Compose projects. Writes Services."""
 
 from __future__ import annotations
 
@@ -10,12 +10,11 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.records.compose import node_ports
-from kybern.api.types import ConfigMap
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.client.interface import Client
-from kybern.config import settings
 from kybern.config.cloud import may_balance_elsewhere
 from kybern.config.models import Cluster
+from master.migrations.stored_settings import read_settings
 from master.migrations.writes import attempt_all
 
 _SETTINGS = ("cloud_provider", "load_balancer_addresses")
@@ -23,10 +22,7 @@ _SETTINGS = ("cloud_provider", "load_balancer_addresses")
 
 async def migrate(file: Mapping[str, Any], client: Client) -> None:
     """Send an empty patch for each such Service, because admission decides on the node ports at every write."""
-    # The master may not follow the stored settings yet, and admission would then take a cloud's node ports too.
-    listed = await client.list(resources.CONFIG_MAPS, settings.NAMESPACE, fields=f"metadata.name={settings.NAME}")
-    texts = (msgspec.json.decode(item, type=ConfigMap).data.get(settings.KEY, "") for item in listed.items)
-    values = {**file, **settings.parse("".join(texts))}
+    values = await read_settings(file, client)
     if may_balance_elsewhere(Cluster(**{name: values[name] for name in _SETTINGS if name in values})):
         return
     services = map(msgspec.json.decode, (await client.list(resources.SERVICES, labels=LABEL_COMPOSE_PROJECT)).items)

@@ -1,4 +1,4 @@
-"""Legacy (0.6.0): stores the settings that a cluster of that release or an earlier one keeps."""
+"""Stored (0.6.0): stores the settings that a cluster of that release or an earlier one keeps."""
 
 from __future__ import annotations
 

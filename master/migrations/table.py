@@ -12,7 +12,7 @@ from typing import Any
 
 from kybern.api.records.migrations import ONE_SET_OF_DEFAULTS
 from kybern.client.interface import Client
-from master.migrations import compose_isolation, compose_node_ports, defaults
+from master.migrations import compose_isolation, compose_node_ports, defaults, local_volumes, tolerations
 
 # A migration raises StatusError to be tried again.
 Migration = Callable[[Client], Awaitable[None]]
@@ -24,4 +24,6 @@ def migrations(file: Mapping[str, Any]) -> dict[int, Migration]:
         ONE_SET_OF_DEFAULTS: partial(defaults.migrate, file),
         2: compose_isolation.migrate,
         3: partial(compose_node_ports.migrate, file),
+        4: partial(tolerations.migrate, file),
+        5: local_volumes.migrate,
     }

@@ -11,12 +11,22 @@ from pathlib import Path
 from aiohttp import web
 
 from kybern import pki
+from kybern.api import errors
 from kybern.api.records.nodes.machines import API_SERVICE, master_addresses
 from kybern.api.resources import ENDPOINT_SLICES
 from kybern.api.types import EndpointSlice, decode
-from kybern.api.wellknown import HEADER_ASK_CLUSTER, HEADER_MASTERS, HEADER_RESTORE, NOT_RESTORED
+from kybern.api.wellknown import HEADER_ASK_CLUSTER, HEADER_MASTERS, HEADER_RESTORE, HEADER_VERSION, NOT_RESTORED
+from kybern.version import PREVIOUS_RELEASE, is_too_old, version
 from master.interface import ANONYMOUS, User
 from master.storage.lookup import Lookup
+
+
+def refuse_old_client(request: web.BaseRequest) -> None:
+    """Raise StatusError if a `kybern` command is too old for this master."""
+    if is_too_old(request.headers.get(HEADER_ASK_CLUSTER, "")):
+        raise errors.bad_request(
+            f"this cluster needs kybern {PREVIOUS_RELEASE} or later, so nothing was changed; upgrade your own"
+        )
 
 
 class ClusterHeaders:
@@ -31,6 +41,8 @@ class ClusterHeaders:
         """Add the headers to an answer that has not begun. Anybody learns the restore, and users the masters too."""
         if HEADER_ASK_CLUSTER not in request.headers or response.prepared:
             return
+        if user is not ANONYMOUS:
+            response.headers[HEADER_VERSION] = version()
         # A certificate that cannot be read is a finding of its own, and must not fail the request.
         with contextlib.suppress(OSError, ValueError):
             self._restore = self._restore or self._read_restore()

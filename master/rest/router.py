@@ -25,7 +25,7 @@ from master.rest.aggregation.availability import ExtensionServer
 from master.rest.aggregation.proxy import AggregationProxy
 from master.rest.audit import exchange_of
 from master.rest.authentication import RequestAuthenticator
-from master.rest.cluster_headers import ClusterHeaders
+from master.rest.cluster_headers import ClusterHeaders, refuse_old_client
 from master.rest.dashboard import Dashboard
 from master.rest.discovery import DiscoveryHandler
 from master.rest.forwarding import FORWARDED_USER, MAIN, Processes
@@ -139,6 +139,7 @@ class Router:
             return respond_error(errors.internal("the request could not be handled; the server's log says why"))
 
     async def _dispatch(self, request: web.BaseRequest, info: RequestInfo, lifetime: ExitStack) -> web.StreamResponse:
+        refuse_old_client(request)
         path = paths.parse(request.rel_url.raw_path)
         if not self._health.ready() and not self._needs_no_cache(path):
             raise errors.not_synced("it is starting, or has lost the store")

@@ -110,7 +110,6 @@ class ImportHandler:
 
     async def _undelete(self, user: User, query: Mapping[str, str]) -> None:
         """Have the node rename an entry of its trash, which takes the rights to read the trash and to purge it."""
-        from kybern.backups.steps import UNKNOWN_STEP  # noqa: PLC0415
         from master.controllers.backups import agents  # noqa: PLC0415
 
         namespace, name, request_id, entry = (query.get(key, "") for key in _UNDELETE_PARAMETERS)
@@ -126,10 +125,6 @@ class ImportHandler:
         step = pb.VolumeRequest(step=pb.VolumeRequest.UNDELETE, directory=route.directory, entry=entry)
         try:
             await agents.ask_over(route.connection, step)
-        except errors.StatusError as error:
-            if UNKNOWN_STEP in error.message:
-                raise errors.bad_request("its agent is too old to rename an entry of the trash") from error
-            raise
         finally:
             await route.connection.close()
 

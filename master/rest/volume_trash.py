@@ -55,15 +55,9 @@ class TrashHandler:
         return msgspec.json.encode(Room(response.used_bytes, response.spare_bytes) if verb == "get" else {})
 
     async def _ask(self, node: Node, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        from kybern.backups.steps import UNKNOWN_STEP  # noqa: PLC0415
         from master.controllers.backups import agents  # noqa: PLC0415
 
-        try:
-            return await agents.over_grpc(self._dialer)(node, request)
-        except StatusError as error:
-            if UNKNOWN_STEP in error.message:
-                raise errors.bad_request("its agent is too old to have a trash") from error
-            raise
+        return await agents.over_grpc(self._dialer)(node, request)
 
     async def _list(self) -> Listing:
         nodes = [decode(item, Node) for item in (await self._client.list(resources.NODES)).items]

@@ -25,9 +25,7 @@ from weakref import WeakValueDictionary
 from kybern import command
 from kybern.api import errors
 from kybern.api.records.replication import is_replicated
-from kybern.backups import legacy
 from kybern.backups.errors import BackupError, to_status
-from kybern.backups.marks import PARTIAL
 from kybern.backups.restic import Restic
 from kybern.backups.snapshots import message_of
 from kybern.backups.steps import RepositorySteps
@@ -155,6 +153,7 @@ class VolumeSteps:
                 confirmed=confirmation_of(path),
                 unmounted=directories.is_unmounted(path),
                 in_use=self._in_use(path),
+                # Legacy (0.6.0): its masters move no volume without this.
                 has_digests=True,
             )
 
@@ -190,9 +189,6 @@ class VolumeSteps:
                 response.same_disk = await self._is_on_same_disk(request.repository.location, _path(part))
         first, *others = (response for _, response in parts)
         first.others.extend(others)
-        # Legacy (0.2.0): its masters do not send this tag, and write no marks.
-        if PARTIAL not in request.tags:
-            await legacy.mark(restic, first.backups[0].id)
         return first
 
     async def _meet(self, request: pb.VolumeRequest) -> pb.VolumeResponse:

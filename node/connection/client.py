@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 import grpc.aio
@@ -16,7 +15,7 @@ from kybern.api.records.nodes.node_claims import REGISTRATION, UNREGISTERED
 from kybern.api.resources import Resource
 from kybern.client.grpc import GrpcClient
 from kybern.client.interface import EventType, ListResult, WatchEvent
-from kybern.client.masters import Master, Masters
+from kybern.client.masters import Master
 from kybern.config.models import Cluster, Tls
 from kybern.pb.v1 import nodes_pb2, objects_pb2
 from kybern.rpc.errors import from_rpc
@@ -36,18 +35,16 @@ _EVENT_TYPES = {objects_pb2.WatchEventType.Value(f"WATCH_EVENT_TYPE_{kind.name}"
 
 
 class NodeClient(GrpcClient):
-    """Connects with its first use. Legacy (0.2.0): while only its masters answer, this is a plain `GrpcClient`."""
+    """Connects with its first use."""
 
     def __init__(self, addresses: Sequence[str], tls: Tls) -> None:
         super().__init__(addresses, tls)
-        self._configured, self._addresses, self._tls = list(addresses), list(addresses), tls
+        self._configured, self._addresses = list(addresses), list(addresses)
         self._registration = UNREGISTERED
         # Is given a master's address and the id of a tunnel that it asks for.
         self.on_tunnel: Callable[[str, str], None] = lambda _address, _id: None
         self.failover = Failover(addresses, tls, lambda: self._registration, self._open_tunnel)
         self._running: asyncio.Task[None] | None = None
-        # How many calls use `GrpcClient`'s own connections; None while those are closed.
-        self._legacy_calls: int | None = None
 
     @property
     def timing(self) -> Timing:
@@ -72,7 +69,6 @@ class NodeClient(GrpcClient):
     async def learn(self, addresses: Sequence[str]) -> None:
         self._addresses = list(dict.fromkeys([*self._configured, *addresses]))
         self.failover.learn(self._addresses)
-        await super().learn(addresses)
 
     @override
     async def close(self) -> None:
@@ -81,13 +77,10 @@ class NodeClient(GrpcClient):
             await asyncio.wait([self._running])
         await super().close()
 
-    async def _stream(self, timeout: float | None) -> MasterStream | None:
-        """The stream, or None if `Failover.legacy`. Raises StatusError."""
+    async def _stream(self, timeout: float | None) -> MasterStream:
+        """The stream to a master. Raises StatusError."""
         if self._running is None:
             self._running = spawn_supervised(self.failover.run, name="connection to the masters")
-        if self._legacy_calls == 0 and not self.failover.legacy:
-            old, self._masters, self._legacy_calls = self._masters, Masters(self._addresses, self._tls), None
-            await old.close()
         if not self.failover.usable:
             try:
                 async with asyncio.timeout(timeout):
@@ -95,13 +88,12 @@ class NodeClient(GrpcClient):
             except TimeoutError:
                 text = f"no API server can be reached ({', '.join(self._addresses)}): {self.failover.error}"
                 raise errors.unavailable(text) from None
+        assert self.failover.stream is not None  # noqa: S101 - `usable` says so
         return self.failover.stream
 
     @override
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
         stream = await self._stream(_CONNECT_TIMEOUT)
-        if stream is None:
-            return await super().list(resource, namespace, labels=labels, fields=fields)
         request = nodes_pb2.ReadRequest(list=_selection(resource, namespace, labels, fields))
         items: list[bytes] = []
         revision = 0
@@ -120,13 +112,6 @@ class NodeClient(GrpcClient):
         # All waiters wake together: a node must not learn that its pods were deleted seconds before it learns that they
         # left their Services.
         stream = await self._stream(None)
-        if stream is None:
-            plain: Any = super().watch(resource, namespace, labels=labels, fields=fields, since=since)
-            with self._legacy():
-                async with contextlib.aclosing(plain):
-                    while self.failover.legacy:
-                        yield await anext(plain)
-            raise errors.unavailable("a master has been upgraded")
         selection = _selection(resource, namespace, labels, fields)
         with stream.reading(nodes_pb2.ReadRequest(watch=selection | {"resource_version": str(since)})) as parts:
             while True:
@@ -148,7 +133,8 @@ class NodeClient(GrpcClient):
     async def _call(self, call: Callable[[Master], Awaitable[T]], *, again: bool = False) -> T:
         """With `again`, a call whose connection fails is repeated once. Any is while the master is not synced."""
         deadline = asyncio.get_running_loop().time() + _NOT_SYNCED_TIMEOUT
-        while (stream := await self._stream(_CONNECT_TIMEOUT)) is not None:
+        while True:
+            stream = await self._stream(_CONNECT_TIMEOUT)
             try:
                 return await self._call_on(stream, call)
             except StatusError as error:
@@ -158,8 +144,6 @@ class NodeClient(GrpcClient):
                     again = False
                 else:
                     raise
-        with self._legacy():
-            return await super()._call(call, again=again)
 
     async def _call_on(self, stream: MasterStream, call: Callable[[Master], Awaitable[T]]) -> T:
         def slow() -> None:
@@ -182,14 +166,6 @@ class NodeClient(GrpcClient):
         finally:
             timer.cancel()
             self.failover.doubt(stream, doubted)
-
-    @contextlib.contextmanager
-    def _legacy(self) -> Iterator[None]:
-        self._legacy_calls = (self._legacy_calls or 0) + 1
-        try:
-            yield
-        finally:
-            self._legacy_calls -= 1
 
 
 def _selection(resource: Resource, namespace: str, labels: str, fields: str) -> Any:

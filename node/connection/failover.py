@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable, Sequence
 
 from kybern.api import errors
-from kybern.api.errors import Reason, StatusError
+from kybern.api.errors import StatusError
 from kybern.backoff import Backoff
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
@@ -25,12 +25,10 @@ _CONNECT_TIMEOUT = 3.0
 _ANSWER_TIMEOUT = 60.0
 # A stream that has lasted so many seconds was no failed attempt.
 _STABLE = 10.0
-# Seconds after which a master without kybern.v1.Nodes is asked again.
-LEGACY_RETRY = 30.0
 
 
 class Failover:
-    """`stream` is the one in use. Legacy (0.2.0): `legacy` says that only its masters answer, which have no stream."""
+    """`stream` is the one in use."""
 
     def __init__(
         self, addresses: Sequence[str], tls: Tls, registration: Callable[[], str], on_tunnel: Callable[[str, str], None]
@@ -38,7 +36,6 @@ class Failover:
         self._addresses, self._tls = list(addresses), tls
         self._registration, self._on_tunnel = registration, on_tunnel
         self.stream: MasterStream | None = None
-        self.legacy = False
         # What a master has said last; it outlasts the stream, since it says when to connect again.
         self.timing: Timing | None = None
         # Set while the node has to renew its Lease, because its heartbeats reach no node controller.
@@ -57,7 +54,7 @@ class Failover:
     @property
     def usable(self) -> bool:
         """Whether calls have somewhere to go."""
-        return self.legacy or (self.stream is not None and self.stream.state is not State.ENDED)
+        return self.stream is not None and self.stream.state is not State.ENDED
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Wait for a condition on this object or its streams."""
@@ -78,7 +75,7 @@ class Failover:
     def _notify(self) -> None:
         if self.stream is not None:
             self.timing = self.stream.timing
-        if self.legacy or (self.stream is not None and not self.stream.counted):
+        if self.stream is not None and not self.stream.counted:
             self.uncounted.set()
         else:
             self.uncounted.clear()
@@ -135,10 +132,7 @@ class Failover:
             try:
                 await self._attempt(address)
             except (StatusError, StartupError) as error:
-                if isinstance(error, StatusError) and error.reason == Reason.METHOD_NOT_ALLOWED:
-                    self._adopt(None)
-                    delay = LEGACY_RETRY
-                elif not self.usable and str(error) != self.error and backoff.failures == 3:
+                if not self.usable and str(error) != self.error and backoff.failures == 3:
                     log.warning("cannot connect to the master %s: %s", address, error)
                 self.error = str(error)
 
@@ -164,20 +158,14 @@ class Failover:
             if stream is not self.stream:
                 self._retire(stream, 0.0)
 
-    def _adopt(self, stream: MasterStream | None) -> None:
-        """Use this stream; with None, separate calls."""
-        if stream is not None:
-            log.info("connected to the master %s", stream.master.address)
-            self.on_stream(stream)
-        elif not self.legacy:
-            log.info("a master is of an earlier version, so this node renews its Lease")
-        old, self.stream, self.legacy = self.stream, stream, stream is None
+    def _adopt(self, stream: MasterStream) -> None:
+        log.info("connected to the master %s", stream.master.address)
+        self.on_stream(stream)
+        old, self.stream = self.stream, stream
         self.doubted, self._adopted_at = False, asyncio.get_running_loop().time()
         if old is not None:
             # Writes that are under way may still succeed.
             self._retire(old, old.timing.heartbeat_interval if old.timing is not None else 0.0)
-        if stream is None:
-            self.timing = None
         self._notify()
 
     def _retire(self, stream: MasterStream, after: float) -> None:

@@ -21,8 +21,6 @@ class MasterCheck:
     """The health check for a node's view of its master: stale watches, undecodable objects and clock skew.
 
     A node without a master reports nothing, because the masters report it as lost.
-
-    Legacy (0.2.0): its masters send nothing that a node could compare with its own.
     """
 
     def __init__(self, failover: Failover, informers: Callable[[], Sequence[Informer[Any]]]) -> None:
@@ -34,7 +32,7 @@ class MasterCheck:
     @property
     def connected(self) -> bool:
         """Whether a master answers, so that what the node knows of the cluster is current."""
-        return self._failover.legacy or self._stream() is not None
+        return self._stream() is not None
 
     async def look(self) -> list[Finding]:
         """Return the findings about stale watches, undecodable objects and clock skew; none while disconnected."""
@@ -58,7 +56,7 @@ class MasterCheck:
         """
         (master, own), self._before = self._before, (stream.revision, {i: i.revision for i in informers})
         reasons = {}
-        for informer in (i for i in informers if i in own and not i.unserved):
+        for informer in (i for i in informers if i in own):
             if informer.error is not None:
                 reasons[informer] = sentence(str(informer.error))
             elif informer.revision < min(master, stream.revision):

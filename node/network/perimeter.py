@@ -198,7 +198,7 @@ def _tunnel_rules(settings: NetworkSettings, ipv4: _Family) -> dict[str, list[st
             f"{to_tunnel} iifname {BRIDGE} drop",
             f"{to_tunnel} ip saddr != @nodes drop",
             f"{to_tunnel} ct status dnat drop",
-            # Legacy (0.2.0): its nodes unpack VXLAN at all of their addresses.
+            # A node that has not written these rules yet unpacks VXLAN at all of its addresses.
             f"ip saddr {pods} ip daddr != {pods} {vxlan} @th,96,24 {VNI} drop",
         ],
     }

@@ -6,8 +6,6 @@ covers pods that an earlier agent has wired.
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
@@ -46,8 +44,6 @@ _RESYNC_INTERVAL = 60.0
 # Seconds for which the rules of a port outlive it. They match nothing, and many removals then share one run of nft.
 _REMOVAL_DELAY = 2.0
 _RESYNC_DUTY_CYCLE = 0.02
-# Legacy (0.1.0): its masters do not let nodes read Namespaces; then no pod is exempt.
-_NAMESPACES_TIMEOUT = 10.0
 
 _BASE_RULES = RulesetFragment(
     {"ports": "{ type ifname : verdict; }"},
@@ -164,9 +160,7 @@ class SourceGuard(Enforcer):
         """Write rules until cancelled. Leaves them in force."""
         # Until it is known who is exempt, the rules of the last agent stay.
         await self._pods.synced()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_NAMESPACES_TIMEOUT):
-                await self._namespaces.synced()
+        await self._namespaces.synced()
         await self.loop.keep_written(self._write, _RESYNC_INTERVAL, _RESYNC_DUTY_CYCLE)
 
     async def _write(self, full: bool) -> None:

@@ -35,7 +35,7 @@ from node.network.linux import fd_store
 from node.network.linux.fd_store import FdStore, ready
 from node.network.local_pods import LocalPods
 from node.proxy.relaying import LISTENER, Relaying
-from node.standby import agent_lock, extension, records
+from node.standby import extension, records
 from node.standby.handover import SOCKET
 
 log = logging.getLogger(__name__)
@@ -97,13 +97,9 @@ async def serve(data_dir: Path, door: socket.socket, store: FdStore) -> None:
 async def _next_agent(data_dir: Path, door: socket.socket) -> socket.socket | None:
     """The connection of the agent that asks for the sockets; None if none will."""
     asking = spawn(_asked(door), name="next-agent")
-    # An agent marks its lock a moment after it has taken it, so one sighting is not enough.
-    sightings = 0
-    while sightings < 2:
+    while (data_dir / SOCKET).exists():
         if (await asyncio.wait([asking], timeout=_CHECK_INTERVAL))[0]:
             return asking.result()
-        unwanted = not (data_dir / SOCKET).exists() or agent_lock.is_held_unmarked(data_dir)
-        sightings = sightings + 1 if unwanted else 0
     log.info("no agent will take the sockets over, so they are closed")
     asking.cancel()
     await asyncio.wait([asking])

@@ -166,11 +166,6 @@ def supports_fs_group(volume_spec: CsiVolumeSpec, policy: str) -> bool:
     return policy in ("", "ReadWriteOnceWithFSType") and bool(volume_spec.fs_type) and single_node
 
 
-# Legacy (0.1.0): the released names of these classes.
-Wanted = CsiVolumeSpec
-owns_files = supports_fs_group
-
-
 class CsiVolumes:
     """Sets up and tears down volumes; all calls are idempotent."""
 

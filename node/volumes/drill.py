@@ -10,7 +10,7 @@ import os
 from functools import partial
 from pathlib import Path
 
-from kybern.api.errors import Reason, StatusError
+from kybern.api.errors import StatusError
 from kybern.api.records.backups import drills
 from kybern.api.types import Pod
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
@@ -91,11 +91,5 @@ def _is_shared(volume: Volume) -> bool:
 
 async def _is_drill(sources: Sources) -> bool:
     """Ask the API, because a node that has just joined may get its pods before it gets the stored settings."""
-    try:
-        stored = await sources.config_map(settings.NAMESPACE, settings.NAME)
-    except StatusError as error:
-        # Legacy (0.1.0): its masters, which have no drills, do not let nodes read the settings.
-        if error.reason == Reason.FORBIDDEN:
-            return False
-        raise
+    stored = await sources.config_map(settings.NAMESPACE, settings.NAME)
     return stored is not None and bool(settings.parse(stored.data.get(settings.KEY, "")).get("drill"))

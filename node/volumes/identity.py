@@ -169,7 +169,7 @@ def confirmation_of(path: Path) -> bool | None:
     """As `is_confirmed`; None if the directory may be a target that was filled without a mark."""
     if not is_confirmed(path):
         return False
-    # Legacy (0.2.0): its agents do not mark the targets of transfers as unconfirmed.
+    # Stored (0.2.0): its agents do not mark the targets of transfers as unconfirmed.
     marker, _ = _read_marker(path)
     if marker is not None and path.is_dir() and (marker.marks_targets or claims_of(path, marker.identity)):
         return True

@@ -46,8 +46,6 @@ from node.volumes.trash import Trash
 
 log = logging.getLogger(__name__)
 
-# Legacy (0.1.0): how its masters, which know no volume identities, refuse a node's record of one.
-_OLD_MASTER = "can only remove its finalizer from a deleted volume"
 _MAX_CONFLICTS = 5
 
 
@@ -199,7 +197,7 @@ class Placement:
         return verdict
 
     async def _may_have_been_used(self, pod: Pod, claim: StorageObject, volume: StorageObject) -> bool:
-        """For a volume with neither a record nor a directory. Legacy (0.1.0): it used volumes without a record."""
+        """For a volume with neither a record nor a directory. Stored (0.1.0): it used volumes without a record."""
         if has_started(pod):
             return True
         created = volume.metadata.creation_timestamp
@@ -246,16 +244,7 @@ class Placement:
         metadata: Mapping[str, Any] = {
             "uid": volume.uid, "resourceVersion": version, "annotations": {VOLUME_IDENTITY: value}
         }  # fmt: skip
-        try:
-            await self._sources.client.patch(PERSISTENT_VOLUMES, volume.name, {"metadata": metadata})
-        except StatusError as error:
-            if error.reason != Reason.FORBIDDEN or _OLD_MASTER not in str(error):
-                raise
-            # Pods must start during an upgrade. The volume is adopted once the master is new.
-            log.debug("the master cannot record the identity of volume %s yet", volume.name)
-            created = volume.metadata.creation_timestamp
-            if created is not None and created > await self.since():
-                await self._blocking(lambda: atomic_file.write(self._since_file, created.isoformat().encode()))
+        await self._sources.client.patch(PERSISTENT_VOLUMES, volume.name, {"metadata": metadata})
 
     async def since(self) -> datetime:
         """The time after which this node has recorded the use of every new volume; the first call sets it."""

@@ -165,7 +165,7 @@ class Reclaimer:
         self._events.record(node, "TrashPurged", text, type=WARNING)
 
     async def _adopt(self) -> None:
-        """Legacy (0.1.0): protects the volumes that have no record yet, whether a pod uses them or not."""
+        """Stored (0.1.0): protects the volumes that have no record yet, whether a pod uses them or not."""
         await self._volumes.synced()
         while True:
             for volume in list(self._volumes.all()):

@@ -44,7 +44,6 @@ async def _find(client: Client, name: str) -> StorageObject | None:
     except errors.StatusError as error:
         if error.code not in (400, 403, 404):
             raise
-        # Legacy (0.3.0): its masters refuse in the same words whether or not the volume exists.
         is_bound = BOUND_ELSEWHERE in error.message
         return StorageObject(metadata=ObjectMeta(name), status={"phase": "Bound"}) if is_bound else None
 

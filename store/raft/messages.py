@@ -52,8 +52,7 @@ class Hello(_Message, tag="hello", forbid_unknown_fields=False):
     durable_state: DurableState = EMPTY_STATE
     # The highest level of the state machine that the sender can apply.
     level: _Count = 1
-    # Whether the sender knows `Question`.
-    # Legacy (0.2.0): its members would close the connection on a `Question`.
+    # Legacy (0.6.0): its members send no `Question` to a leader without this.
     answers: bool = False
 
 

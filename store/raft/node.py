@@ -149,11 +149,6 @@ class RaftNode:
         """As the leader, let another voting member lead; see `Raft.transfer_leadership`."""
         await self._serving().transfer_leadership(member_id)
 
-    def request_snapshot(self) -> None:
-        """Take a snapshot soon, however little the log has grown."""
-        if self._replica is not None:
-            self._replica.snapshots.make_due()
-
     async def _change(self, change: Change) -> Member:
         return await self._serving().change(change)
 

@@ -241,7 +241,7 @@ class Replica:
             return self.answer(question)
         leader = self.raft.leader if self.running else None
         hello = self.transport.hello(leader) if leader else None
-        return await self.questions.ask(leader, question) if leader and hello and hello.answers else b""
+        return await self.questions.ask(leader, question) if leader and hello else b""
 
     def answer(self, question: bytes) -> bytes:
         """This member's answer; empty unless it leads."""

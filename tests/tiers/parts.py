@@ -61,7 +61,7 @@ _SLOW = {
     "faults": ["tests/fault"],
     "cluster-features": ["tests/lab/cluster"],
     "upgrades": ["tests/lab/machines/test_upgrade.py"],
-    "oldest-upgrade": ["tests/lab/machines/test_upgrade_under_load.py"],
+    "two-upgrades": ["tests/lab/machines/test_larger_jump.py"],
     "safe-defaults": ["tests/lab/machines/test_safe_defaults.py"],
     "tutorial": ["tests/lab/machines/test_tutorial.py"],
     "volume-backups": ["tests/lab/cluster/test_volume_backups.py"],

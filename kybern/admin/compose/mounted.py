@@ -31,7 +31,7 @@ EVERY_NODE = "*"
 # Matches Docker's default host name, which is the beginning of the container's id.
 DOCKER_HOSTNAME = re.compile(r"[0-9a-f]{12}")
 # The version of the conversion rules. Raise it in each release that converts the same file to different pods.
-# `older_versions.rules_needed` must detect each difference that an older release would get wrong.
+# `support.rules_needed` must detect each difference that an older release would get wrong.
 RULES = 4
 
 
@@ -134,8 +134,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     renamed: tuple[str, ...] = ()
     # The claims that the services mounted when `kybern compose down` removed them. The next deploy clears this.
     last_used: tuple[str, ...] = ()
-    # The oldest version of `RULES` that a client must know in order to deploy the project. Legacy (0.3.0): its rules
-    # have the number 0.
+    # The oldest version of `RULES` that a client must know in order to deploy the project.
     rules: int = 0
     # The pins: for each registry image as the file names it, the digest reference that is used until the next pull.
     images: dict[str, str] = {}

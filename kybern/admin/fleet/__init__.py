@@ -1,4 +1,4 @@
-"""Sets up and maintains a cluster's machines over SSH (`kybern cluster`, `kybern upgrade`). The counterpart of k0sctl.
+"""Sets up and maintains a cluster's machines over SSH (`kybern cluster`). The counterpart of k0sctl.
 
 The cluster file, `kybern-cluster.yaml`, lists the machines that a cluster should have; its content is called the
 inventory. The facts of a machine are what a script reads there: its system, its addresses and its cluster.

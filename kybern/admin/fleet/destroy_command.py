@@ -15,7 +15,6 @@ from datetime import UTC, datetime
 
 from kybern.admin.fleet import maintenance, up
 from kybern.admin.fleet.access import keys, kubeconfig, masters
-from kybern.admin.fleet.connection import calling
 from kybern.admin.fleet.connection.shell import HostError, Shell, on_all
 from kybern.admin.fleet.connection.ssh import Connections
 from kybern.admin.fleet.maintenance import Fleet
@@ -65,10 +64,6 @@ async def destroy(ending: Options, request: up.Request, connections: Connections
         problem = f"no machine that answers is in the cluster of {request.file}; nothing was changed"
         raise UserError(problem, "see `kybern cluster status`; if the cluster was destroyed, delete that file")
     environment_repair.require_none(doomed)
-    for machine in doomed if ending.keep_volumes else ():
-        if not await calling.abilities(shells[machine.name], "keep-volumes"):
-            problem = f"the version of Kybern on {machine.name} cannot keep volumes; nothing was changed"
-            raise UserError(problem, "run `kybern cluster upgrade` first")
     warning = [
         f"The cluster {desired.name} and all of its objects will be deleted. Its backups stay.",
         f"These machines will be reset: {', '.join(f'{m.name} ({m.host.ssh})' for m in doomed)}.",

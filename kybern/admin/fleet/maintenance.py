@@ -33,7 +33,7 @@ from kybern.admin.fleet.planning.inventory import MASTER, NODE, Inventory
 from kybern.admin.fleet.planning.plan import Machine, Refusal, RefusedError
 from kybern.admin.fleet.removal import drain_plan, remote_reset
 from kybern.admin.fleet.removal.drain_plan import DrainPlan
-from kybern.admin.fleet.upgrades import legacy_settings, package, rolling_upgrade, upgrade_notes
+from kybern.admin.fleet.upgrades import legacy_settings, package, rolling_upgrade, upgrade_notes, version_jumps
 from kybern.admin.fleet.upkeep import environment_repair
 from kybern.admin.host.status_report import ClusterStatus
 from kybern.admin.reporting import Report
@@ -85,10 +85,9 @@ async def gather_fleet(wanted: Inventory, shells: Mapping[str, Shell], report: R
     With `report`, first wait for any script that an earlier run has left running.
 
     Raises:
-        HostError: when a machine's facts cannot be read.
+        UserError: when a machine's facts cannot be read, or its version is too old.
     """
-    all_facts = await on_all(facts.gather(shell, report) for shell in shells.values())
-    return build_fleet(wanted, dict(zip(shells, all_facts, strict=True)))
+    return build_fleet(wanted, await version_jumps.gather_checked(shells, report))
 
 
 def build_fleet(wanted: Inventory, found: Mapping[str, Facts]) -> Fleet:
@@ -211,6 +210,7 @@ async def upgrade(choice: Upgrade, request: up.Request, connections: Connections
     fleet = await gather_fleet(request.inventory, shells, report)
     wheel = await asyncio.to_thread(package.build, choice.source) if choice.source else None
     target = wheel.version if wheel else version()
+    version_jumps.refuse_target(target)
     order = upgrade_order(fleet, target, allow_downgrade=choice.allow_downgrade)
     if broken := environment_repair.broken(fleet.members):
         if request.dry_run:
@@ -263,7 +263,7 @@ async def _saving_keys(
 ) -> AsyncIterator[None]:
     """Save a master's keys after its upgrade. It begins to use them even if a node's upgrade then fails."""
     yield
-    if name in on_masters and await calling.abilities(on_masters[name], "keys"):
+    if name in on_masters and await calling.has_keys(on_masters[name]):
         await keys.save(on_masters[name], request.inventory, request.kubeconfigs, report)
 
 
@@ -449,7 +449,9 @@ async def _take_out(
             raise HostError(str(error), error.hint or _NEEDS_MAJORITY) from error
     if emptied is not None:
         report(f"{name}: resetting")
-        await remote_reset.reset(shells[name], emptied.reset_command, report, uninstall=removal.uninstall)
+        # The volumes are kept even if the API knows of none, because a folder may hold the last copy of some data.
+        command = "kybern reset --yes --no-drain --keep-volumes"
+        await remote_reset.reset(shells[name], command, report, uninstall=removal.uninstall)
     elif removal.uninstall:
         report(f"{name} is not reset, so Kybern is not uninstalled there.")
 

@@ -28,7 +28,7 @@ from kybern.admin.fleet.planning import facts, inventory, network, plan, record,
 from kybern.admin.fleet.planning.inventory import Inventory
 from kybern.admin.fleet.planning.plan import Action, Machine, Plan, Refusal, RefusedError, Step
 from kybern.admin.fleet.planning.reserves import Reserve
-from kybern.admin.fleet.upgrades import package, rolling_upgrade
+from kybern.admin.fleet.upgrades import package, rolling_upgrade, version_jumps
 from kybern.admin.fleet.upkeep import config_files, environment_repair, expired_certificates, master_address
 from kybern.admin.host.calls import Invitation
 from kybern.admin.host.status_report import ClusterStatus
@@ -106,9 +106,7 @@ async def up(request: Request, connections: Connections, report: Report) -> None
 
 async def _checked_machines(request: Request, by_key: Mapping[str, Shell], report: Report) -> list[Machine]:
     """Gather the facts of all machines, assign names and roles, and run the preflight checks."""
-    facts_by_key = dict(
-        zip(by_key, await on_all(facts.gather(shell, report) for shell in by_key.values()), strict=True)
-    )
+    facts_by_key = await version_jumps.gather_checked(by_key, report)
     return plan.describe(request.inventory, facts_by_key, version(), request.masters)
 
 

@@ -1,9 +1,8 @@
 """Lists a machine's authorized SSH keys, removes keys, and ends the sessions that used them.
 
-`kybern cluster lock-out` shuts a lost or stolen computer out. For that it runs `kybern call ssh-keys` as root on each
-machine, which calls `take_out`. Without fingerprints, that call only lists the keys.
-
-Legacy (0.3.0): its machines are sent this file, which therefore uses only the standard library.
+`kybern cluster lock-out` shuts a lost or stolen computer out. For that it runs this file as root on each
+machine, with the fingerprints to remove as arguments. It uses only the standard library, so that it also works where
+Kybern is damaged or gone.
 """
 
 from __future__ import annotations
@@ -11,12 +10,14 @@ from __future__ import annotations
 import base64
 import contextlib
 import hashlib
+import json
 import os
 import pwd
 import re
 import signal
 import stat
 import subprocess
+import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -200,3 +201,7 @@ def take_out(fingerprints: Sequence[str]) -> dict[str, object]:
         accounts |= {account for entry in old_entries if entry.fingerprint in fingerprints}
     ended = _end_sessions(accounts, fingerprints) if accounts else 0
     return {"keys": keys, "ended": ended, "errors": errors}
+
+
+if __name__ == "__main__":
+    print(json.dumps(take_out(sys.argv[1:])))

@@ -15,7 +15,7 @@ from typing import Any, Literal
 from kybern.struct import Frozen
 
 Call = Literal[
-    # Takes a list of `Ability`, and gives those that the machine has.
+    # Legacy (0.6.0): takes a list of features, and gives those that the machine has.
     "abilities",
     # Takes a `Listing`, and gives `Lists`.
     "list-objects",
@@ -25,16 +25,11 @@ Call = Literal[
     "log-position",
     # Takes a DNS provider's name, and gives the Python packages that the master lacks for it.
     "missing-dns-packages",
-    # Takes the fingerprints of the SSH keys to remove, if any, and gives what `authorized_keys.take_out` returns.
-    "ssh-keys",
     # Takes the master's own context in its kubeconfig, and gives `saved_keys.Keys`.
     "keys",
     # Waits until the masters have encrypted the store and purged it. Gives false if a user has chosen plain text.
     "until-encrypted",
 ]
-# The features that a machine's version may lack: `kybern reset`, two of its options, `kybern user`, and the last
-# two calls.
-Ability = Literal["reset", "drain-only", "keep-volumes", "users", "keys"]
 
 
 class Listing(Frozen):

@@ -1,4 +1,4 @@
-"""Queries the state of every daemon of the cluster from this host (`kybern status`, `kybern upgrade`).
+"""Queries the state of every daemon of the cluster from this host (`kybern status`).
 
 `status_findings.py` calls `gather_status`, and adds the results of `compare_settings` and `health_report`. The daemons
 are the store's members (Kybern's replacement for etcd), the masters and the nodes' agents. `folder` is this host's

@@ -23,7 +23,7 @@ from kybern.admin.host.masters import grpc_addresses
 from kybern.admin.retrying import retried
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
-from kybern.api.records.routes.administration import JOINING_PATH, JoinTarget, too_old
+from kybern.api.records.routes.administration import JOINING_PATH, JoinTarget
 from kybern.bootstrap import tokens
 from kybern.bootstrap.bundles import read_cluster
 from kybern.bootstrap.cluster_file import Layout
@@ -98,13 +98,7 @@ async def invite(api: ObjectsClient, join_token: Token) -> str:
         UserError: when the master that answers does not say where machines join.
         StatusError: when the API refuses.
     """
-    try:
-        target = msgspec.convert(await api.get(JOINING_PATH, {}), JoinTarget)
-    except StatusError as error:
-        # Legacy (0.2.0): its masters do not say where machines join.
-        if error.code != 404:
-            raise
-        raise too_old(api.server) from error
+    target = msgspec.convert(await api.get(JOINING_PATH, {}), JoinTarget)
     if not target.address:
         raise UserError(f"no machine can join through the master at {api.server}", "--context chooses another master")
     await api.create(resources.SECRETS, tokens.to_secret(join_token), tokens.NAMESPACE)
@@ -118,7 +112,6 @@ def _invitation(address: str, ca: x509.Certificate, join_token: Token) -> Invita
 
 def _command(invited: Invitation, join_token: Token) -> str:
     kind = "master" if join_token.masters else "node"
-    # Legacy (0.3.0): its `kybern cluster up` reads the three options from this line.
     return f"sudo kybern join {kind} --master {invited.master} --token {invited.token} --ca {invited.ca}"
 
 

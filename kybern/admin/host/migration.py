@@ -1,4 +1,4 @@
-"""Legacy (0.1.0): updates cluster settings that still have that version's defaults.
+"""Stored (0.1.0): updates cluster settings that still have that version's defaults.
 
 `kybern init` writes every setting into the files, so a better default would never reach an existing cluster. Values
 that a user has chosen are kept.
@@ -23,7 +23,7 @@ _OLD_DEFAULTS: tuple[dict[str, object], ...] = (
     {"node_lease_interval": 5.0, "node_grace_period": 20.0},
     {"default_toleration_seconds": 60},
 )
-# Legacy (0.4.0): the line that it and earlier releases wrote. A user who chooses that time writes `30`.
+# Stored (0.4.0): the line that it and earlier releases wrote. A user who chooses that time writes `30`.
 _OLD_SHUTDOWN_GRACE = re.compile(rb"^shutdown_grace_seconds: 30\.0\r?$", re.MULTILINE)
 
 

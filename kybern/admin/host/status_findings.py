@@ -1,6 +1,6 @@
 """Combines the masters' findings with what this host sees of the daemons.
 
-`kybern status` and `kybern upgrade` call `status_of_host` on a master or a node. A finding is one thing that is wrong,
+`kybern status` calls `status_of_host` on a master or a node. A finding is one thing that is wrong,
 with its cause and the next step. The masters' health checks normally provide the findings. This host adds its own,
 because the masters may be down, or may reach a daemon that this host cannot.
 """
@@ -15,7 +15,7 @@ import msgspec
 
 from kybern import reasons
 from kybern.admin.host import cluster_status
-from kybern.admin.host.status_report import MASTERS_TOO_OLD, VIRTUAL_ADDRESS_EVENTS, ClusterStatus, DaemonRow
+from kybern.admin.host.status_report import VIRTUAL_ADDRESS_EVENTS, ClusterStatus, DaemonRow
 from kybern.explain import control_plane
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.findings import (
@@ -31,7 +31,6 @@ from kybern.findings import (
     not_checked,
 )
 from kybern.pki import utc_now
-from kybern.struct import replace
 
 _KINDS = {"master": MASTER, "store": STORE_MEMBER, "node": "Node", "address": "Address"}
 
@@ -62,14 +61,6 @@ async def status_of_host(folder: Path) -> ClusterStatus:
 
 def _without_report(code: int | None) -> Finding:
     """Return the finding that the masters gave no report. `code` is their HTTP status, or None if none answered."""
-    if code == 404:
-        # Masters of an older version have no health report. That is normal during an upgrade, so it is only a warning.
-        finding = not_checked(
-            CLUSTER,
-            MASTERS_TOO_OLD,
-            Next("Upgrade them with `kybern cluster upgrade`, or on a master", "sudo kybern upgrade SOURCE"),
-        )
-        return replace(finding, severity=Severity.WARNING)
     why = "no master answers" if code is None else f"the masters answer with the status {code}"
     step = Next("On a master, see why it does not serve", "journalctl -u kybern-master")
     return not_checked(CLUSTER, f"Nodes and workloads are not checked: {why}.", step)

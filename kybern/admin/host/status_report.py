@@ -6,7 +6,6 @@ Kybern's replacement for etcd. A finding is one thing that is wrong, with its ca
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection
 
 import msgspec
@@ -16,8 +15,6 @@ from kybern.findings import Finding
 
 NODES_UNKNOWN = "no master answers: the nodes are not known"
 VIRTUAL_ADDRESS_EVENTS = "kubectl -n kube-system get events --field-selector reason=VirtualAddressFailed"
-# Legacy (0.2.0): its masters have no health checks.
-MASTERS_TOO_OLD = "The masters' version does not check the cluster's objects, certificates and disks."
 
 
 class DaemonRow(msgspec.Struct, frozen=True):
@@ -96,15 +93,9 @@ def to_document(status: ClusterStatus) -> Document:
 
 
 def from_json(output: str) -> ClusterStatus:
-    """Parse the output of `kybern status -o json` of any version.
+    """Parse the output of `kybern status -o json`.
 
     Raises:
         msgspec.MsgspecError: when the output is not a status.
     """
-    document = msgspec.json.decode(output, type=dict)
-    if "nodes_known" not in document:
-        # Legacy (0.2.0): it reports alarms and unknown nodes only as text.
-        problems = msgspec.convert(document.get("problems"), list[str])
-        document["nodes_known"] = NODES_UNKNOWN not in problems
-        document["alarms"] = re.findall(r"^store: the alarm (.+?) is on", "\n".join(problems), re.MULTILINE)
-    return msgspec.convert(document, ClusterStatus)
+    return msgspec.json.decode(output, type=ClusterStatus)

@@ -290,8 +290,7 @@ class _Run:
     async def _users(self) -> list[str] | None:
         """Return the names of the cluster's users, or None if the API fails, which must not hold up the lock-out."""
         with contextlib.suppress(HostError):
-            if (users := await credentials.users(self.masters[0], self._request.inventory.name)) is not None:
-                return [user.name for user in users]
+            return [user.name for user in await credentials.users(self.masters[0], self._request.inventory.name)]
         return None
 
     async def _check_users(self, names: Collection[str]) -> None:

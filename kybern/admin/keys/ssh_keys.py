@@ -1,22 +1,24 @@
 """Finds a stolen SSH key on the machines and removes it, but never the key with which this computer logs in.
 
 `kybern cluster lock-out` calls this on the administrator's computer, before it replaces any other key. A `Shell` is the
-SSH connection to one machine. There, `kybern call ssh-keys` reads and edits the accounts' authorized keys;
-`kybern.admin.host.authorized_keys` is that side.
+SSH connection to one machine. There, `kybern.admin.host.authorized_keys` reads and edits the accounts' authorized keys.
 """
 
 from __future__ import annotations
 
 import contextlib
+import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 
-from kybern.admin.fleet.connection import calling
-from kybern.admin.fleet.connection.shell import Shell
+import msgspec
+
+from kybern.admin.fleet.connection.shell import PYTHON, HostError, Shell
 from kybern.admin.host import authorized_keys
 from kybern.errors import UserError
 from kybern.struct import Frozen
 
+_PROGRAM = Path(authorized_keys.__file__).read_bytes()
 _NEW_KEY = (
     "make a new key with ssh-keygen, install it on each machine with `ssh-copy-id -i NEW`, "
     "run `kybern cluster up --identity NEW`, and then run this again"
@@ -60,7 +62,12 @@ async def remove(shell: Shell, fingerprints: Collection[str]) -> Found:
 
 async def _take_out(shell: Shell, *fingerprints: str) -> Found:
     # The machine's lock is not taken, because the thief could hold it.
-    return await calling.ask(shell, "ssh-keys", Found, fingerprints, even_if_broken=True)
+    script = f'python={PYTHON}; [ -x "$python" ] || python=python3; "$python" -I keys.py {shlex.join(fingerprints)}'
+    output = await shell.ask(script, {"keys.py": _PROGRAM})
+    try:
+        return msgspec.json.decode(output, type=Found)
+    except msgspec.MsgspecError as error:
+        raise HostError(f"{shell.name}: its SSH keys cannot be listed: {error}") from error
 
 
 def chosen(selector: str, keys: Iterable[Key]) -> Key:

@@ -25,7 +25,7 @@ from kybern.admin.backups.restoring.source import Source, describe
 from kybern.admin.moving import classes, discovery, objects, tar_pods
 from kybern.admin.reporting import Output
 from kybern.admin.volumes import archives, exports, targets
-from kybern.admin.volumes.exports import NoExportsError, Receiver
+from kybern.admin.volumes.exports import Receiver
 from kybern.admin.writers import writing_pods
 from kybern.api import resources
 from kybern.api.errors import StatusError
@@ -180,11 +180,9 @@ class Cluster:
                 if (image := await pull.find(self._api, reference)) is not None and image not in snapshot.images:
                     snapshot.images.append(image)
         except StatusError as error:
-            # Legacy (0.3.0): its masters cannot send pushed images, and answer 404.
-            if error.code not in (403, 404):
+            if error.code != 403:
                 raise
-            why = "you may not get images.kybern.io" if error.code == 403 else "the master is too old to send them"
-            snapshot.notes.append(f"Left out, because {why}: any pushed images")
+            snapshot.notes.append("Left out, because you may not get images.kybern.io: any pushed images")
 
     async def read_claim(self, claim: str, receiver: Receiver) -> bool:
         """Send a claim's files to a receiver, from its node or else through a pod. Return False if it is unused."""
@@ -218,8 +216,6 @@ class Cluster:
             return False
         try:
             await ask()
-        except NoExportsError:
-            return False
         except StatusError as error:
             if error.message == UNUSED.format(claim):
                 raise _UnusedError from error

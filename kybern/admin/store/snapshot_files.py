@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from kybern import atomic_file
-from kybern.api.errors import StatusError
-from kybern.api.records.routes.administration import SNAPSHOT_PATH, too_old
+from kybern.api.records.routes.administration import SNAPSHOT_PATH
 from kybern.errors import UserError
 from kybern.formats import snapshots
 from kybern.formats.snapshots import Backup, InvalidSnapshotError
@@ -65,18 +64,11 @@ async def download(api: Api, write: Callable[[bytes], object]) -> str:
     """Stream a snapshot from the API into `write`; returns the master's URL.
 
     Raises:
-        UserError: when the master is too old.
-        StatusError: when it refuses, or its answer breaks off.
+        StatusError: when the master refuses, or its answer breaks off.
     """
-    try:
-        async with contextlib.aclosing(api.stream(SNAPSHOT_PATH, {}, _SILENCE_TIMEOUT)) as chunks:
-            async for chunk in chunks:
-                write(chunk)
-    except StatusError as error:
-        # Legacy (0.2.0): its masters serve no snapshots.
-        if error.code != 404:
-            raise
-        raise too_old(api.server) from error
+    async with contextlib.aclosing(api.stream(SNAPSHOT_PATH, {}, _SILENCE_TIMEOUT)) as chunks:
+        async for chunk in chunks:
+            write(chunk)
     return api.server
 
 

@@ -55,14 +55,14 @@ async def revoke_shared_key(connect: Connect) -> list[str]:
     """Revoke every copy of admin.kubeconfig, its dashboard tokens, and all join tokens. Returns warnings.
 
     Raises:
-        UserError: when a master is too old, or does not confirm it.
+        UserError: when a master does not confirm it.
     """
     api = connect()
-    status, keys = await _require_revocation_support(api), [ADMIN_USER, JOIN_TOKENS]
+    status, keys = await _status(api), [ADMIN_USER, JOIN_TOKENS]
     with ignoring(Reason.NOT_FOUND):
         account = decode(await api.read(SERVICE_ACCOUNTS, dashboard.ADMIN_ACCOUNT, dashboard.NAMESPACE), Object)
         keys.append(makers.revocation_key(account.uid))
-    warnings = [*await _revoke(connect, keys, status), *_still_accepting(status, "the join tokens")]
+    warnings = await _revoke(connect, keys, status)
     await accounts.delete_at_once(connect(), SERVICE_ACCOUNTS, dashboard.ADMIN_ACCOUNT, dashboard.NAMESPACE)
     return warnings
 
@@ -73,7 +73,6 @@ async def require_known_machine(api: ObjectsClient, name: str) -> None:
     Raises:
         UserError: when the cluster knows no such machine.
     """
-    await _require_revocation_support(api)
     known = await machines(api)
     if name not in known and key_of(pki.NODE_USER_PREFIX + name) not in await stored(api):
         raise UserError(
@@ -86,9 +85,9 @@ async def revoke_machine(connect: Connect, name: str) -> list[str]:
     """Revoke the certificates that a machine has as a node and as a master. Returns warnings.
 
     Raises:
-        UserError: when it is still a master, or a master is too old or does not confirm it.
+        UserError: when it is still a master, or a master does not confirm it.
     """
-    status = await _require_revocation_support(connect())
+    status = await _status(connect())
     if name in status.members:
         raise UserError(f"{name} is still a master; nothing was changed", f"run `kybern cluster remove {name}`")
     return await _revoke(connect, keys_of(name), status)
@@ -98,7 +97,7 @@ async def machines(api: ObjectsClient) -> set[str]:
     """Return the names of the cluster's masters and Nodes."""
     status = await _status(api)
     nodes = (decode(item, Object).name for item in (await api.list(NODES)).items)
-    return {*(status.members if status is not None else ()), *nodes}
+    return {*status.members, *nodes}
 
 
 def keys_of(machine: str) -> list[str]:
@@ -109,36 +108,23 @@ def keys_of(machine: str) -> list[str]:
 async def warnings_after_removal(connect: Connect, revocations: Mapping[str, str]) -> list[str]:
     """Wait until the masters enforce a user's revocations. Return warnings about sessions that may stay open."""
     status = await _status(connect())
-    if status is None or status.outdated:
-        old = "Masters of an older version refuse the user's new requests, but do not end open watches and shells"
-        return [f"{old}, or what the user has made."]
     try:
         status = await _confirmed(connect, revocations, status)
     except UserError as error:
         return [f"The user is deleted, and {error}."]
     return [
-        *(f"The master {name} does not answer. If it runs, shells through it may stay open." for name in status.silent),
-        *_still_accepting(status, "what the user has made"),
+        f"The master {name} does not answer. If it runs, shells through it may stay open." for name in status.silent
     ]
 
 
-def _still_accepting(status: RevocationStatus, what: str) -> list[str]:
-    """Return a warning that names the masters which are too old to refuse `what`.
-
-    Legacy (0.3.0): its masters store every revocation, but enforce only those of certificates' names.
-    """
-    old = [name for name in status.members if name not in (*status.know_makers, *status.silent)]
-    return [f"These masters accept {what} until they are upgraded: {', '.join(old)}."] if old else []
-
-
 async def store(api: ObjectsClient, keys: Sequence[str]) -> dict[str, str]:
-    """Add revocations in one write, and return them. A master dates them, if it is new enough to tell its time."""
+    """Add revocations in one write, and return them. A master dates them."""
     if not keys:
         return {}
     status, before = await _status(api), await stored(api)
     # A revocation's time never moves backwards. Otherwise a master whose clock is behind would make revoked
     # certificates valid again.
-    revocations = {key: max(rfc3339(status.now if status else pki.utc_now()), before.get(key, "")) for key in keys}
+    revocations = {key: max(rfc3339(status.now), before.get(key, "")) for key in keys}
     with ignoring(Reason.ALREADY_EXISTS):
         await api.create(CONFIG_MAPS, {"metadata": {"name": REVOCATIONS}}, REVOCATIONS_NAMESPACE)
     dropped = dict.fromkeys(surplus(before | revocations))
@@ -147,20 +133,13 @@ async def store(api: ObjectsClient, keys: Sequence[str]) -> dict[str, str]:
 
 
 async def _revoke(connect: Connect, keys: Sequence[str], status: RevocationStatus) -> list[str]:
-    """Store revocations, wait until the masters enforce them, and return warnings about machines that may not."""
-    api = connect()
-    other_nodes = await _nodes_of_other_versions(api)
-    status = await _confirmed(connect, await store(api, keys), status)
-    warnings = [
-        f"The master {name} does not answer. The revocation counts there once it is back with this version."
+    """Store revocations, wait until the masters enforce them, and return warnings about masters that may not."""
+    status = await _confirmed(connect, await store(connect(), keys), status)
+    return [
+        f"The master {name} does not answer. The revocation counts there once it is back."
         for name in status.silent
         if name in status.members
     ]
-    if other_nodes := [name for name in other_nodes if key_of(pki.NODE_USER_PREFIX + name) not in keys]:
-        warnings.append(
-            f"These nodes run another version, and their port 10250 may not enforce it: {several(other_nodes)}."
-        )
-    return warnings
 
 
 async def _confirmed(connect: Connect, revocations: Mapping[str, str], status: RevocationStatus) -> RevocationStatus:
@@ -170,7 +149,7 @@ async def _confirmed(connect: Connect, revocations: Mapping[str, str], status: R
         nonlocal status
         # Errors are ignored, because the caller's own key may be revoked and not yet replaced.
         with contextlib.suppress(StatusError):
-            status = await _status(connect()) or status
+            status = await _status(connect())
         return not not_enforcing(status, revocations)
 
     await asyncio.sleep(_DATE_RESOLUTION)
@@ -192,40 +171,12 @@ def not_enforcing(status: RevocationStatus, revocations: Mapping[str, str]) -> l
     ]
 
 
-async def _status(api: ObjectsClient) -> RevocationStatus | None:
-    """Ask which revocations each master enforces. Return None if the master is too old to say."""
-    try:
-        return msgspec.convert(await api.get(REVOCATIONS_PATH, {}), RevocationStatus)
-    except StatusError as error:
-        # Legacy (0.2.0): its masters know no revocations.
-        if error.code != 404:
-            raise
-        return None
-
-
-async def _require_revocation_support(api: ObjectsClient) -> RevocationStatus:
-    """Return the masters' revocation status. Raise UserError if a master is too old to refuse a certificate."""
-    status = await _status(api)
-    outdated = [api.server] if status is None else [name for name in status.outdated if name in status.members]
-    if status is None or outdated:
-        raise UserError(
-            f"nothing was revoked, because the version on {', '.join(outdated)} cannot refuse a certificate",
-            "run `kybern cluster upgrade` first",
-        )
-    return status
+async def _status(api: ObjectsClient) -> RevocationStatus:
+    """Ask which revocations each master enforces."""
+    return msgspec.convert(await api.get(REVOCATIONS_PATH, {}), RevocationStatus)
 
 
 async def stored(api: ObjectsClient) -> dict[str, str]:
     """Read the stored revocations: the time of each, by its key."""
     result = await api.list(CONFIG_MAPS, REVOCATIONS_NAMESPACE, fields=f"metadata.name={REVOCATIONS}")
     return decode(result.items[0], ConfigMap).data if result.items else {}
-
-
-async def _nodes_of_other_versions(api: ObjectsClient) -> list[str]:
-    version = (await api.get("/version", {}))["gitVersion"]
-    nodes = [msgspec.json.decode(item) for item in (await api.list(NODES)).items]
-    return [
-        node["metadata"]["name"]
-        for node in nodes
-        if node.get("status", {}).get("nodeInfo", {}).get("kubeletVersion") != version
-    ]

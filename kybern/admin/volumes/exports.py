@@ -14,7 +14,6 @@ from typing import Self
 import msgspec
 
 from kybern.admin.volumes.targets import Resumable, Target
-from kybern.api.errors import StatusError
 from kybern.api.records.routes.volume_exports import EXPORT_PATH, FrameReader, Note
 from kybern.client.rest import Api
 from kybern.errors import UserError
@@ -28,10 +27,6 @@ Progress = Callable[[int, int], object]
 
 # Seconds without data. The master may have to list the backups before it sends the first frame.
 _SILENCE_TIMEOUT = 200.0
-
-
-class NoExportsError(UserError):
-    """The API server has no route for exports."""
 
 
 async def read(
@@ -71,14 +66,6 @@ async def _parts(api: Api, query: dict[str, str], held: bytes = b"") -> Parts:
             async for chunk in chunks:
                 for part in reader.feed(chunk):
                     yield part
-    except StatusError as error:
-        # Legacy (0.3.0): its masters have no route for exports. The 404 of a missing object differs by having a name.
-        if error.code == 404 and not error.name:
-            raise NoExportsError("this master is too old to export volumes", "upgrade the cluster") from error
-        # Legacy (0.4.0): its masters export only whole backups.
-        if "unknown field `only`" in error.message:
-            raise UserError("this master is too old for --only", "upgrade the cluster, or leave it out") from error
-        raise
     except (ValueError, msgspec.DecodeError) as error:
         raise UserError(f"the master's answer cannot be read: {error}") from error
 

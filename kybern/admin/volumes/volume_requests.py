@@ -129,19 +129,13 @@ class VolumeRequests:
         self._manager = manager
         self._max_wait = max_wait
         self._requests = Requests(api, tell)
-        self._packs = True
         self._tidy_later = tidy_later
         # By name, each claim as it was last read while waiting for the result of its request.
         self._answered: dict[str, StorageObject] = {}
 
     async def backups(self) -> list[Backup]:
         """Fetch the namespace's backups, oldest first."""
-        try:
-            listed = await self.api.get(volume_backups.LIST_PATH, {"namespace": self.namespace}, _LIST_TIMEOUT)
-        except StatusError as error:
-            if error.code == 404:
-                raise UserError("this master does not back volumes up", "upgrade the cluster") from error
-            raise
+        listed = await self.api.get(volume_backups.LIST_PATH, {"namespace": self.namespace}, _LIST_TIMEOUT)
         return msgspec.convert(listed, list[Backup])
 
     async def claims(self) -> list[StorageObject]:
@@ -432,7 +426,7 @@ class VolumeRequests:
                     results[name] = msgspec.structs.replace(result, warnings=tuple(fresh))
                     continue
                 if not _is_pending(claim, request):
-                    results[name] = Result(request.id, "Failed", _why_dropped(claim, request))
+                    results[name] = Result(request.id, "Failed", "it was cancelled")
                     continue
                 for warning in fresh:
                     warned.add((name, warning))
@@ -471,9 +465,7 @@ class VolumeRequests:
             await self._requests.with_retries(send)
         except StatusError as error:
             if _is_pending(await self.claim(name), request):
-                # Legacy (0.3.0): its masters take this request for an upload, and complain of the missing offset.
-                why = "the master is too old for that" if "offset (a number)" in error.message else error.message
-                self._tell(f"{name}: copying the files, because they cannot be renamed: {why}")
+                self._tell(f"{name}: copying the files, because they cannot be renamed: {error.message}")
                 return await undelete.copy()
         return None
 
@@ -569,18 +561,12 @@ class VolumeRequests:
         """Send a piece, while the `previous` piece may still be on its way. Returns the answer."""
         query = {"namespace": self.namespace, "claim": name, "request": request.id, **piece}
         put = functools.partial(self.api.ask, "PUT", volume_transfers.IMPORT_PATH)
-        packs = self._packs and _MIN_PACKED_BYTES <= len(data) <= PIECE_BYTES
+        packs = _MIN_PACKED_BYTES <= len(data) <= PIECE_BYTES
         packed = await asyncio.to_thread(packing.pack, data) if packs else data
 
         async def send() -> bytes:
-            if self._packs and len(packed) < len(data):
-                try:
-                    return await put({**query, packing.PARAMETER: "true"}, packed, "application/octet-stream")
-                except StatusError as error:
-                    # Legacy (0.4.0): its masters refuse the parameter of a packed piece.
-                    if "offset (a number)" not in error.message:
-                        raise
-                    self._packs = False
+            if len(packed) < len(data):
+                return await put({**query, packing.PARAMETER: "true"}, packed, "application/octet-stream")
             return await put(query, data, "application/octet-stream")
 
         if previous is not None:
@@ -624,15 +610,6 @@ def _is_pending(claim: StorageObject, request: Request) -> bool:
     """Return whether a claim still carries this request."""
     pending = volume_transfers.request_of(claim.metadata.annotations)
     return pending is not None and pending.id == request.id
-
-
-def _why_dropped(claim: StorageObject, request: Request) -> str:
-    """Return the message for a request that has disappeared from its claim without a result."""
-    result = volume_transfers.result_of(claim.metadata.annotations)
-    # Legacy (0.4.0): its masters cannot read a request with a class to move to, and so answer without its id.
-    if request.to_class and result is not None and not result.id:
-        return "the masters are too old to move a claim to another class; upgrade the cluster"
-    return "it was cancelled"
 
 
 def _result_for(claim: StorageObject | None, request: Request) -> Result | None:

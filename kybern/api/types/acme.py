@@ -58,7 +58,7 @@ class AcmeTable(View):
     """The hosts, and the failures with which the next leader goes on where this one stopped."""
 
     hosts: dict[Host, HostState] = {}
-    # Legacy (0.2.0): apart from `hosts`, where a node would refuse the whole table for a wildcard.
+    # As `hosts`, for the certificates of wildcards.
     wildcards: dict[Wildcard, HostState] = {}
     # The hosts that a wildcard's certificate stands in for: those right under it, and its domain.
     covered: dict[Host, Wildcard] = {}

@@ -86,7 +86,7 @@ class NodeStatus(View):
     addresses: tuple[NodeAddress, ...] = ()
     images: tuple[ContainerImage, ...] = ()
     daemon_endpoints: DaemonEndpoints = msgspec.field(default_factory=DaemonEndpoints)
-    # Legacy (0.1.0): features that an agent declares, so that masters can tell those that lack them.
+    # What the node's runtime and kernel can do, and others may not.
     declared_features: tuple[str, ...] = ()
     # Attached volumes that may be mounted.
     volumes_in_use: tuple[str, ...] = ()

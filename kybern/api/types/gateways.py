@@ -19,7 +19,7 @@ CONTROLLER = "kybern.io/gateway"
 # The ConfigMap with the `RoutingTable`, and its entry.
 TABLE = Key("kube-system", "kybern-gateways")
 ENTRY = "table.json"
-# Legacy (0.1.0): its masters write no times, so their routes count as newer than every Ingress.
+# Stored (0.1.0): the table that it has stored has no times, so its routes count as newer than every Ingress.
 _UNKNOWN_AGE = 1e12
 
 Name = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9_.-]{1,256}\Z")]

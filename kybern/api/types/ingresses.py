@@ -98,7 +98,7 @@ class IngressClass(Object):
 
 # The class that this cluster's own proxies serve, and the label of the nodes that run one.
 OWN_CLASS = "kybern"
-# Legacy (0.6.0): on an IngressClass, a value other than `true` switches ingress-nginx's rate limits off. Nothing writes
+# Stored (0.6.0): on an IngressClass, a value other than `true` switches ingress-nginx's rate limits off. Nothing writes
 # it, but one that an administrator has set is kept to.
 RATE_LIMITS = "kybern.io/nginx-rate-limits"
 OWN_CONTROLLER = "kybern.io/ingress"
@@ -181,7 +181,7 @@ def literal_prefixes(pattern: str) -> list[str]:
 
 def proxy_listens(node: Node) -> bool:
     """Whether clients can be sent to the node's proxy."""
-    # Legacy (0.1.0): its agents do not report whether the proxy is ready.
+    # A node that a user has labelled counts until its agent reports a problem.
     listens = next((c.true for c in node.status.conditions if c.type == PROXY_READY), not is_autostarted(node))
     return SERVING in node.metadata.labels and node.ready and bool(node.internal_ip) and listens
 

@@ -77,7 +77,7 @@ def volume_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -
     if _completes_transfer(new, old):
         then = {**_with_directory(then, now), "nodeAffinity": now.get("nodeAffinity")}
     elif _is_provisioned(old) and path_in(now) == path_in(then) != "":
-        # Legacy (0.2.0): it provisioned `hostPath` volumes, which become `local` ones.
+        # Stored (0.2.0): it provisioned `hostPath` volumes, which become `local` ones.
         then = _with_directory(then, now)
     if "csi" in then and (secret := now.get("csi", {}).get("controllerExpandSecretRef")):
         # A volume from before its driver could expand may be given the Secret for that.

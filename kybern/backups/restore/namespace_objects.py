@@ -75,7 +75,7 @@ def select_objects(objects: Sequence[Stored], namespace: str) -> list[Stored]:
 def lacking_policies(own: Sequence[Stored]) -> Iterator[Stored]:
     """Yield the default policies that the Compose projects among a namespace's objects lack, as if they were saved.
 
-    Legacy (0.6.0): its backups and exports have none.
+    Stored (0.6.0): its backups and exports have none.
     """
     for policy in isolation.lacking([stored.document for stored in own if "." not in stored.plural]):
         meta = policy["metadata"]

@@ -14,7 +14,6 @@ import typer
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.api.records.routes.administration import UPGRADE_HINT
 from kybern.api.records.routes.alerts import ALERTS_PATH, ALERTS_TEST_PATH, AlertList, ListedAlert, Probe
 from kybern.bootstrap import settings_editor
 from kybern.cli.util.console import run_with_spinner
@@ -207,6 +206,4 @@ def _call(request: Coroutine[Any, Any, T]) -> T:
     try:
         return run_with_spinner("asking a master", request)
     except StatusError as error:
-        if error.code == 404:
-            raise UserError("this master does not know alerts", UPGRADE_HINT) from error
         raise UserError(error.message.rpartition(f"data[{settings.KEY}]: ")[2]) from error

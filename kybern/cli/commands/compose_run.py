@@ -181,7 +181,6 @@ def run_service(
         publishes_idle=serves,
         with_dependencies=not no_deps,
         pull="" if pull == "policy" else pull,
-        like_up=True,
     )
     settings = Choices(mount or (), skip_mount or (), folders_on, no_build=no_build, build=build).settings(project)
 
@@ -236,7 +235,7 @@ def cp(
             if scope.project is None or not await client.owned():
                 problem = f"the namespace {client.namespace} has no container of {asked.service}"
                 raise UserError(problem, "`kybern compose up --no-start` creates the volumes")
-            options = ApplyOptions(services=scope.names, idle=scope.names, with_dependencies=False, like_up=True)
+            options = ApplyOptions(services=scope.names, idle=scope.names, with_dependencies=False)
             applier = Applier(client, options, run_command.Steps(output, quiet=False))
             converted = await applier.apply(scope.project, Choices().settings(scope.project), selection.namespace)
             return run_command.workload_of(converted, asked.service)

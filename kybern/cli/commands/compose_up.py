@@ -203,7 +203,6 @@ def up(
         renews_volumes=renew,
         pull="" if pull == "policy" else pull,
         with_registry_auth=with_registry_auth,
-        like_up=True,
         to=to or 0,
         parent=None if parent is None else parents.parse_flag(parent, is_copy=copy_from is not None),
         choices=[f"--scale={word}" for word in scale or ()],
@@ -311,7 +310,7 @@ def pull_images(
         for group in groups:
             can_build = group[0] in buildable
             settings = Choices(no_build=can_build).settings(project)
-            options = ApplyOptions(services=group, like_up=True, with_registry_auth=with_registry_auth)
+            options = ApplyOptions(services=group, with_registry_auth=with_registry_auth)
             applier = Applier(client, options, run_command.Steps(output, quiet=quiet))
             try:
                 await applier.pull(project, settings, selection.namespace)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import re
 from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
@@ -153,14 +152,6 @@ def _call(request: Coroutine[Any, Any, T]) -> T:
         if error.code == 409:
             raise UserError("somebody else has changed the settings meanwhile; nothing was stored") from error
         problem = error.message.rpartition(f"data[{settings.KEY}]: ")[2]
-        if unknown := re.search(r"unknown field `(\w+)`$", problem):
-            # A name that this client does not know either is a typing mistake.
-            with contextlib.suppress(ValueError):
-                paths.resolve(unknown[1])
-                problem = (
-                    f"this master is too old for {unknown[1]}; run `kybern cluster upgrade` first, "
-                    f"or after a downgrade `kybern config unset {unknown[1]}`"
-                )
         raise UserError(problem) from error
 
 

@@ -15,7 +15,6 @@ from rich.console import Console
 from rich.text import Text
 
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
@@ -160,8 +159,6 @@ def _call(access: Access, work: Callable[[Api, Progress], Awaitable[T]]) -> T:
     except KubeconfigError as error:
         raise UserError(str(error)) from error
     except StatusError as error:
-        if error.message == errors.no_such_path().message:
-            raise UserError(f"the API at {access.server} does not store images", "upgrade the cluster") from error
         raise UserError(printable(error.message)) from error
     except msgspec.MsgspecError as error:
         raise UserError(f"unexpected response from the API at {access.server}: {error}") from error

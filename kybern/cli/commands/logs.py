@@ -13,12 +13,10 @@ import typer
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api.errors import StatusError
 from kybern.cli.util import compose_services
-from kybern.cli.util.compose_services import ComposeOption, ProjectOption
 from kybern.cli.util.kubeconfig import (
     ContextOption,
     KubeconfigOption,
     NamespaceOption,
-    kind_and_name,
     load_access,
 )
 from kybern.cli.util.log_stream import Printer, show
@@ -38,8 +36,6 @@ def logs(
         list[str] | None,
         typer.Argument(metavar="KIND/NAME", help="An object, such as deploy/web or pod web-1; or a Compose service."),
     ] = None,
-    compose: ComposeOption = None,
-    project_name: ProjectOption = "",
     namespace: NamespaceOption = "",
     since: Annotated[
         str, typer.Option(help="Lines of this last period, such as 30m, also of deleted pods and earlier runs.")
@@ -72,7 +68,7 @@ def logs(
     import_aiohttp()
     from kybern.client.rest import Api  # noqa: PLC0415 - half a second, which `kybern --help` can do without
 
-    if not (project := compose_services.chosen_project(compose, project_name)) and not words:
+    if not words:
         raise typer.BadParameter("name an object as KIND/NAME; `kybern compose logs` shows a Compose project")
     query = {"node": node}
     if since:
@@ -83,22 +79,11 @@ def logs(
         query["follow"] = "true"
     access = load_access(kubeconfig, context, Path(folder))
     printer = Printer(timestamps=timestamps, as_json=output == "json", coloured=sys.stdout.isatty())
-    query["namespace"] = namespace or project or access.namespace
-    if project or compose_services.is_service_name(words or ()):
-        workloads = compose_services.workloads_of(access, project, query["namespace"], words or ())
-    else:
-        workloads = {"": kind_and_name(words or ())}
-    queries = [
-        {**query, "kind": kind, "name": name, "container": container or service}
-        for service, (kind, name) in workloads.items()
-    ]
-
-    async def show_all() -> None:
-        api = Api(access)
-        await asyncio.gather(*(show(api, each, printer) for each in queries))
-
+    query["namespace"] = namespace or access.namespace
+    kind, name, service = compose_services.named_object(access, query["namespace"], words)
+    query |= {"kind": kind, "name": name, "container": container or service}
     try:
-        asyncio.run(show_all())
+        asyncio.run(show(Api(access), query, printer))
     except (KubeconfigError, StatusError) as error:
         raise UserError(printable(str(error))) from error
     if printer.incomplete:

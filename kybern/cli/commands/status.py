@@ -11,9 +11,7 @@ import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.host.status_report import ClusterStatus, describe_outages, to_document
-from kybern.cli.util import compose_services
 from kybern.cli.util.checklist import checklist_for, format_checklist
-from kybern.cli.util.compose_services import ComposeOption, ProjectOption
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.findings import format_findings, is_healthy, report_for, table
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, chooses_kubeconfig, load_access
@@ -23,10 +21,6 @@ from kybern.client.kubeconfig import default_files
 
 
 def status(
-    services: Annotated[list[str] | None, typer.Argument(metavar="SERVICE...", hidden=True)] = None,
-    compose: ComposeOption = None,
-    project_name: ProjectOption = "",
-    namespace: Annotated[str, typer.Option("--namespace", "-n", hidden=True)] = "",
     output: OutputOption = "table",
     strict: Annotated[bool, typer.Option("--strict", help="Exit with 1 for the findings in namespaces too.")] = False,
     checklist: Annotated[
@@ -46,16 +40,11 @@ def status(
     could not be checked.
     """
     if checklist:
-        if services or compose or project_name or namespace or strict:
-            raise typer.BadParameter("--checklist cannot be combined with a Compose project, --namespace or --strict")
+        if strict:
+            raise typer.BadParameter("--checklist cannot be combined with --strict")
         points = checklist_for(load_access(kubeconfig, context, folder))
         typer.echo(msgspec.json.encode(points).decode() if output == "json" else format_checklist(points))
         return
-    if project := compose_services.chosen_project(compose, project_name):
-        access = load_access(kubeconfig, context, folder)
-        raise typer.Exit(0 if compose_services.print_status(access, project, namespace, services or (), output) else 1)
-    if services or namespace:
-        raise typer.BadParameter("the status is about the whole cluster; `kybern compose ps` shows a Compose project")
     if chooses_kubeconfig(kubeconfig, context, folder) or _has_only_a_kubeconfig(folder):
         report = report_for(load_access(kubeconfig, context, folder))
         result = ClusterStatus("", [], findings=list(report.findings), complete=report.complete)

@@ -141,7 +141,7 @@ def renew(
 
 
 def _renew_service_account(order: _Order, api: ObjectsClient, access: Access) -> None:
-    """Legacy (0.2.0): its manual gave people and CI jobs a service account in their own namespace."""
+    """A name with a slash is that of a service account in a namespace."""
     namespace, _, name = order.name.partition("/")
     token = call_api(dashboard.token_of_account(api, namespace, name, order.lifetime))
     text = tokens.kubeconfig_for(name, token, namespace, access)

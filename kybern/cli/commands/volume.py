@@ -80,7 +80,6 @@ def move(
         print_results("move", await requests.run_together(fields))
         for name in fields:
             # A quota may have changed meanwhile.
-            # Legacy (0.4.0): a master of it that completes the move changes no class.
             if storage_class and class_of(await requests.claim(name)) != storage_class:
                 raise UserError(f"the files of {name} have moved, but it has its old class", "type the command again")
 

@@ -19,7 +19,6 @@ from kybern.cli.util.kubeconfig import (
     KubeconfigOption,
     NamespaceOption,
     api_get,
-    kind_and_name,
     load_access,
 )
 from kybern.cli.util.options import ReadOnlyFolderOption
@@ -55,10 +54,7 @@ def why(
         _all_findings(load_access(kubeconfig, context, Path(folder)), namespace, output)
         return
     access = load_access(kubeconfig, context, Path(folder))
-    if compose_services.is_service_name(words):
-        ((kind, name),) = compose_services.workloads_of(access, "", namespace or access.namespace, words).values()
-    else:
-        kind, name = kind_and_name(words)
+    kind, name, _ = compose_services.named_object(access, namespace or access.namespace, words)
     query = {"kind": kind, "name": name, "namespace": namespace or access.namespace}
     try:
         explanation = api_get(access, "looking for the cause", "/kybern/v1/why", query, Explanation)

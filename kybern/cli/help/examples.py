@@ -112,7 +112,7 @@ EXAMPLES = {
     "init": ["--name m1 --address 192.0.2.1 --node"],
     "join master": ["--master 192.0.2.1 --token TOKEN --ca FINGERPRINT"],
     "join node": ["--master 192.0.2.1 --token TOKEN --ca FINGERPRINT"],
-    "upgrade": ["./kybern --dry-run"],
+    "upgrade": ["--here ./kybern"],
     "certs master": ["m2 --address 192.0.2.2 --out m2.bundle"],
     "certs node": ["n1 --address 192.0.2.4 --out n1.bundle"],
     "certs renew": ["--due"],

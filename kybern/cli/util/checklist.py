@@ -6,12 +6,10 @@ import textwrap
 from collections import Counter
 from itertools import groupby
 
-from kybern.api.errors import StatusError
 from kybern.api.records.routes.checklist import CHECKLIST_PATH, Checklist
 from kybern.cli.util.kubeconfig import api_get
 from kybern.cli.util.tables import render
 from kybern.client.kubeconfig import Access
-from kybern.errors import UserError
 from kybern.formatting import printable
 
 _WIDTH = 100
@@ -22,15 +20,9 @@ def checklist_for(access: Access) -> Checklist:
     """The checklist as a kubeconfig's user may see it.
 
     Raises:
-        UserError: the master refuses, cannot be reached or is too old.
+        UserError: the master refuses, or cannot be reached.
     """
-    try:
-        return api_get(access, "checking the cluster", CHECKLIST_PATH, {}, Checklist)
-    except UserError as error:
-        if isinstance(error.__cause__, StatusError) and error.__cause__.code == 404:
-            hint = 'run `kybern cluster upgrade`, or go through the page "Before production" of the manual'
-            raise UserError(f"the master at {access.server} is too old to evaluate the checklist", hint) from error
-        raise
+    return api_get(access, "checking the cluster", CHECKLIST_PATH, {}, Checklist)
 
 
 def format_checklist(checklist: Checklist) -> str:
@@ -51,9 +43,6 @@ def format_checklist(checklist: Checklist) -> str:
             for one in checklist.certificates
         ]
         lines += ["When the certificates expire", *(f"  {line}" for line in render(rows).split("\n")), ""]
-    else:
-        # Legacy (0.5.0): its masters list no certificates.
-        lines += ["The master is too old to say when the certificates expire.", ""]
     states = Counter(point.state for point in checklist.points)
     lines.append(f"{states['done']} done, {states['open']} open, {states['unchecked']} unchecked.")
     return "\n".join(map(printable, lines))

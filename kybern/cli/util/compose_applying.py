@@ -270,7 +270,7 @@ def print_manifests(selection: Selection, project: Project, options: ApplyOption
     from kybern.admin.compose.verbs import export  # noqa: PLC0415 - slow
     from kybern.cli.util import compose_project  # noqa: PLC0415
 
-    settings = replace(choices.settings(project, builds=False), policy=options.policy)
+    settings = choices.settings(project, builds=False)
     if options.renames:
         raise UserError("--rename needs what the cluster has, and manifests are printed without it", "leave out -o")
     with compose_project.user_errors(all_notes=True):

@@ -155,7 +155,6 @@ class TerminalOutput(ProgressLine):
         to_stderr: bool = False,
         verbose: bool = False,
         reword: Callable[[str], str] = str,
-        names_kinds: bool = True,
     ) -> None:
         """`to_stderr` leaves standard output to a container. Steps and notes pass through `reword`."""
         super().__init__()
@@ -163,13 +162,12 @@ class TerminalOutput(ProgressLine):
         self._all_notes = all_notes
         self._verbose = verbose
         self._reword = reword
-        self._names_kinds = names_kinds
 
     def line(self, text: str) -> None:
         """Print a step."""
         from kybern.cli.util.compose_words import is_routine  # noqa: PLC0415 - `logs` prints no step
 
-        if (isinstance(text, Detail) and not self._verbose) or (is_routine(text) and not self._names_kinds):
+        if not self._verbose and (isinstance(text, Detail) or is_routine(text)):
             return
         self.close()
         typer.echo(printable(self._reword(text)), err=self._to_stderr)

@@ -83,8 +83,6 @@ class Selection:
     config_folder: Path = CONFIG_DIR
     dry_run: bool = False
     verbose: bool = False
-    # Legacy (0.3.0): `kybern apply --compose` names the kinds of objects, as kubectl does.
-    is_older_spelling: bool = False
     # By their names in the cluster, the services as the file that was read spells them.
     _spellings: dict[str, str] = field(default_factory=dict, compare=False)
 
@@ -175,7 +173,7 @@ class Selection:
     def _reword(self, message: str) -> str:
         from kybern.cli.util.compose_words import without_kinds  # noqa: PLC0415 - `logs` prints no message
 
-        return self.with_options(message if self.verbose or self.is_older_spelling else without_kinds(message))
+        return self.with_options(message if self.verbose else without_kinds(message))
 
     def act(
         self,
@@ -190,11 +188,10 @@ class Selection:
         from kybern.cli.util import compose_project  # noqa: PLC0415
 
         access = self.access()
-        names_kinds = self.verbose or self.is_older_spelling
         output = compose_project.TerminalOutput(
-            all_notes=all_notes, to_stderr=to_stderr, verbose=self.verbose, reword=self._reword, names_kinds=names_kinds
+            all_notes=all_notes, to_stderr=to_stderr, verbose=self.verbose, reword=self._reword
         )
-        errors = compose_project.user_errors(all_notes=all_notes, reword=None if names_kinds else self.with_options)
+        errors = compose_project.user_errors(all_notes=all_notes, reword=None if self.verbose else self.with_options)
         try:
             with errors, closing(output):
                 return compose_project.run_with_client(

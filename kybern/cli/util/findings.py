@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from kybern.admin.host.status_report import MASTERS_TOO_OLD, ClusterStatus
+from kybern.admin.host.status_report import ClusterStatus
 from kybern.api.errors import StatusError
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.quick_import import import_aiohttp
@@ -53,7 +53,7 @@ def report_for(access: Access) -> HealthReport:
     except StatusError as error:
         if error.code in (401, 403):
             raise UserError(error.message) from error
-        cause = MASTERS_TOO_OLD if error.code == 404 else f"Nothing is checked: {error.message}."
+        cause = f"Nothing is checked: {error.message}."
         return HealthReport((not_checked(CLUSTER, cause, step),), complete=False)
 
 

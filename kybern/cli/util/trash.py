@@ -29,12 +29,7 @@ _RETRY_INTERVAL = 1.0
 
 async def list_items(api: Api, tell: Callable[[str], None]) -> Listing:
     """The entries of all nodes that answer. `tell` gets a warning for each other node."""
-    try:
-        listing = msgspec.convert(await api.get(TRASH_PATH, {}, _TIMEOUT), Listing)
-    except StatusError as error:
-        if error.code == 404:
-            raise UserError("this master knows no trash", "upgrade the cluster") from error
-        raise
+    listing = msgspec.convert(await api.get(TRASH_PATH, {}, _TIMEOUT), Listing)
     for warning in listing.warnings:
         tell(f"warning: {warning}")
     items = sorted(listing.items, key=lambda item: (item.claim, item.time.timestamp() if item.time else 0))

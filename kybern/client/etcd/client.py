@@ -157,7 +157,7 @@ class EtcdClient(StoreClient):
         try:
             return (await self._pipe.keep_alive(lease, self._timeout)).TTL > 0
         except (PipeUnsupportedError, StoreRefusedError):
-            # Legacy (0.3.0): its store's pipe refuses keep-alives.
+            # etcd has no pipe.
             return await self._attempts(partial(self._keep_alives.renew, lease), repeatable=True)
 
     @override

@@ -229,7 +229,3 @@ class Endpoints:
         """Close all connections."""
         for endpoint in self._all:
             await endpoint.close()
-
-
-# Legacy (0.1.0): the released name of `EndpointFailedError`.
-EndpointFailed = EndpointFailedError

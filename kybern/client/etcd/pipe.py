@@ -236,7 +236,3 @@ async def _first(tasks: Sequence[asyncio.Future[None]]) -> None:
     done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in done:
         task.result()
-
-
-# Legacy (0.1.0): the released name of `PipeUnsupportedError`.
-PipeUnsupported = PipeUnsupportedError

@@ -16,7 +16,6 @@ PIDS = "pid.available"
 # In the order in which the node acts on them.
 SIGNALS = (MEMORY, NODE_DISK, IMAGE_DISK, NODE_INODES, IMAGE_INODES, PIDS)
 # A disk whose space is watched has its inodes watched too.
-# Legacy (0.1.0): the inode thresholds are not among the defaults in node.yaml, which it must be able to read.
 _INODES_OF = {NODE_DISK: NODE_INODES, IMAGE_DISK: IMAGE_INODES}
 _DEFAULT_INODES = "5%"
 

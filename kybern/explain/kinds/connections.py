@@ -16,7 +16,7 @@ from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.gateways import CONTROLLER
 from kybern.api.types.ingresses import Ingress, IngressClass, is_ours
-from kybern.connections import OLDER_AGENT, Attempt, Evidence
+from kybern.connections import Attempt, Evidence
 from kybern.explain.cluster_state import AnyObject, ClusterState, Connections
 from kybern.explain.kinds.admitting import Guest, admit, closed_to_visitors
 from kybern.explain.kinds.services import backends_of, login_service, selector_text, why_closed
@@ -155,13 +155,6 @@ def _finding(world: ClusterState, way: _Way, evidence: Evidence, failed: Sequenc
     error = "no answer" if first.error == ETIMEDOUT else describe_errno(first.error).lower()
     place = f", on node {pod.spec.node_name}" if pod else ""
     cause = f"There is no connection for {who} to {target}{place}: {error}."
-    # Legacy (0.5.0): its agents admit the proxy only by its node's address.
-    if way.as_proxy and pod is not None and evidence.silent.get(pod.spec.node_name) == OLDER_AGENT:
-        cause += f" Node {pod.spec.node_name} {OLDER_AGENT}, in which no selector of a NetworkPolicy matches the proxy."
-        step = Next(
-            "Upgrade that node, or admit the nodes with an ipBlock", kubectl(pod.namespace, "get", "networkpolicies")
-        )
-        return Finding(reason, cause, step)
     if pod is not None and first.error == ECONNREFUSED and all(each.error for each in evidence.attempts):
         return Finding(reason, cause, Next("See where its program listens", kubectl(pod.namespace, "logs", pod.name)))
     text = f"Look for a firewall or a missing route between node {first.node} and {first.address}. On that node"

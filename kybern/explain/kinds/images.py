@@ -10,7 +10,7 @@ from kybern import reasons
 from kybern.api.records.nodes import pull_faults
 from kybern.api.records.nodes.pull_faults import PullFault
 from kybern.api.types import Container, Event
-from kybern.explain import legacy
+from kybern.explain import faults_in_messages
 from kybern.explain.owners import edit, set_in
 from kybern.findings import IMAGE, REGISTRY, Finding, Next, Ref
 from kybern.formatting import argument, command_line, kubectl, sentence
@@ -34,7 +34,7 @@ def image_problem(
         cause = f"Image {image} is not on the node, and imagePullPolicy Never forbids pulling it."
         return Finding(reasons.IMAGE_NOT_ON_NODE, cause, edit(where, "Set imagePullPolicy to IfNotPresent"))
     said = message.rpartition("ErrImagePull: ")[2] or message
-    fault, why = _reported(events, message) or legacy.pull_fault(reason, said), sentence(said)
+    fault, why = _reported(events, message) or faults_in_messages.pull_fault(reason, said), sentence(said)
     if fault.reason == "Missing":
         return Finding(
             reasons.IMAGE_MISSING, f"Image {image} does not exist in its registry: {why}.{_or_push(image)}", change

@@ -22,7 +22,7 @@ from kybern.api.records.nodes import volume_faults
 from kybern.api.records.nodes.volume_faults import VolumeFault
 from kybern.api.resources import PODS
 from kybern.api.types import Pod
-from kybern.explain import legacy
+from kybern.explain import faults_in_messages
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import backups, surviving_files
 from kybern.explain.kinds.classes import missing_k3s_provisioner, missing_storage_class
@@ -88,7 +88,7 @@ def _fault_of(world: ClusterState, pod: Pod, message: str) -> VolumeFault | None
     if fault is not None:
         return fault
     # The message quotes names and paths from the pod's spec, so a tenant can make it name any volume.
-    fault = legacy.volume_fault(message)
+    fault = faults_in_messages.volume_fault(message)
     if fault is None or (fault.volume and fault.volume not in _bound_volumes(world, pod)):
         return None
     return fault

@@ -28,7 +28,7 @@ _COMPUTED = "priority admission controller computed {} from the given PriorityCl
 
 
 def _from_template(request: AdmissionRequest) -> bool:
-    """Whether a controller creates the pod. Legacy (0.1.0): workloads that it stored must still get their pods."""
+    """Whether a controller creates the pod. Stored (0.1.0): workloads that it stored must still get their pods."""
     return request.user.name == users.CONTROLLERS.name
 
 

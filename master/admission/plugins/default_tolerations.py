@@ -7,8 +7,6 @@ from typing import Any
 from kybern.api import resources
 from kybern.api.helpers.pods.tolerations import (
     DEFAULT_SECONDS,
-    EXPLICIT_ANNOTATION,
-    LEGACY_SECONDS,
     NOT_READY,
     UNREACHABLE,
 )
@@ -34,10 +32,6 @@ class DefaultTolerationSeconds:
         spec = request.document.setdefault("spec", {})
         present = spec.get("tolerations") or []
         previous = request.old["spec"].get("tolerations", []) if request.old is not None else []
-        marked = request.old is not None and EXPLICIT_ANNOTATION in (request.old["metadata"].get("annotations") or {})
-        if _legacy_values(present) - (set() if marked else _legacy_values(previous)):
-            metadata = request.document.setdefault("metadata", {})
-            metadata["annotations"] = {**(metadata.get("annotations") or {}), EXPLICIT_ANNOTATION: "true"}
         if request.old is not None and present == previous:
             return
         missing = [self._toleration(k) for k in (NOT_READY, UNREACHABLE) if not any(_tolerates(t, k) for t in present)]
@@ -48,15 +42,6 @@ class DefaultTolerationSeconds:
         configured = self._settings.current.default_toleration_seconds
         seconds = DEFAULT_SECONDS if configured is None else configured
         return {"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}
-
-
-def _legacy_values(tolerations: list[dict[str, Any]]) -> set[tuple[str, int]]:
-    """Legacy (0.1.0): the keys and seconds of the tolerations that look like its defaults."""
-    return {
-        (t["key"], t["tolerationSeconds"])
-        for t in tolerations
-        if t.get("tolerationSeconds") in LEGACY_SECONDS.get(t.get("key", ""), ())
-    }
 
 
 def _tolerates(toleration: dict[str, Any], key: str) -> bool:

@@ -52,8 +52,8 @@ class MadeByStamps:
 class LedgerAdmission:
     """Records each signed certificate, since its request is deleted after an hour. Nobody else writes a ledger.
 
-    Legacy (0.3.0): its `kybern user remove` only deletes the account. The caller is kept here, or an administrator
-    who removes the colleague who has added her would be locked out in the middle of the command.
+    Whoever deletes an account is kept here. Otherwise an administrator would lock herself out by deleting the account
+    of the colleague who has added her.
     """
 
     def __init__(self, lookup: Lookup, ledgers: Ledgers) -> None:

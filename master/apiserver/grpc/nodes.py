@@ -181,7 +181,7 @@ class _Stream:
         watch = self._reads.watch(
             self._caller,
             request.watch,
-            bookmark_every=0,
+            periodic_bookmarks=False,
             page_bytes=MESSAGE_BYTES,
             on_start=partial(self._is_current.__setitem__, request.id),
         )

@@ -78,7 +78,7 @@ class Reads:
         caller: Caller,
         request: pb.WatchRequest,
         *,
-        bookmark_every: int,
+        periodic_bookmarks: bool = True,
         page_bytes: int = 0,
         on_start: Callable[[Callable[[], bool]], None] | None = None,
     ) -> AsyncGenerator[pb.WatchResponse, None]:
@@ -96,7 +96,7 @@ class Reads:
             resource_version=request.resource_version,
             bookmarks=request.allow_bookmarks,
             send_initial_events=request.send_initial_events,
-            bookmark_every=bookmark_every,
+            periodic_bookmarks=periodic_bookmarks,
             # Every node watches all Nodes, so each one's periodic status would cost nodes squared.
             skip_heartbeats=by_node and target.resource == resources.NODES,
             on_start=on_start,

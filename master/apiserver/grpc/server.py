@@ -11,7 +11,7 @@ from kybern.rpc.registration import Admit
 from kybern.rpc.server import RpcServer
 from master.apiserver.audit import AuditLog
 from master.apiserver.flowcontrol.fair_queuing import FairQueues
-from master.apiserver.grpc import heartbeats, legacy, nodes
+from master.apiserver.grpc import heartbeats, nodes
 from master.apiserver.grpc.service import SERVICE_NAME, ObjectsServicer
 from master.apiserver.handlers import ApiHandlers
 
@@ -40,7 +40,7 @@ def grpc_server(
     `further` are names of services that the caller adds to it. `queues` are shared with the REST API. `guard`
     checks every call.
     """
-    services = [SERVICE_NAME, nodes.SERVICE_NAME, heartbeats.SERVICE_NAME, legacy.SERVICE_NAME, *further]
+    services = [SERVICE_NAME, nodes.SERVICE_NAME, heartbeats.SERVICE_NAME, *further]
     server = RpcServer(
         address, tls, services, max_message=_MAX_MESSAGE_BYTES, options=_OPTIONS, admit=guard, guard=guard
     )
@@ -51,5 +51,4 @@ def grpc_server(
     nodes_pb2_grpc.add_NodesServicer_to_server(streams, server.services)
     relay = heartbeats.HeartbeatRelayServicer(handlers.heartbeats)
     heartbeats_pb2_grpc.add_HeartbeatRelayServicer_to_server(relay, server.services)
-    heartbeats_pb2_grpc.add_HeartbeatsServicer_to_server(legacy.HeartbeatsServicer(handlers), server.services)
     return server

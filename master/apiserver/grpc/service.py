@@ -18,7 +18,7 @@ from kybern.pb.v1 import objects_pb2_grpc
 from kybern.rpc.errors import abort
 from master.apiserver.audit import AuditLog
 from master.apiserver.flowcontrol.fair_queuing import FairQueues
-from master.apiserver.grpc import conversion, legacy
+from master.apiserver.grpc import conversion
 from master.apiserver.grpc.callers import Caller
 from master.apiserver.grpc.reads import Reads, target_of
 from master.apiserver.grpc.write_stream import WriteStream
@@ -111,10 +111,9 @@ class ObjectsServicer(objects_pb2_grpc.ObjectsServicer):
         """An empty first message signals that the watch has started."""
         async with errors_as_status(context):
             caller = Caller(context, self._audit, self._queues)
-            every = legacy.bookmark_every(caller.user, request, self.reads.watches)
-            async with aclosing(self.reads.watch(caller, request, bookmark_every=every)) as responses:
+            async with aclosing(self.reads.watch(caller, request)) as responses:
                 async for response in responses:
-                    yield response if response.events else legacy.first_response(every)
+                    yield response
 
     @override
     async def Write(

@@ -16,7 +16,7 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Node
 from kybern.backups import restic
 from kybern.backups.errors import BackupError, NoRepositoryError, from_status
-from kybern.backups.steps import UNKNOWN_STEP, Step
+from kybern.backups.steps import Step
 from kybern.formats.tar import PIECE_BYTES
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.agents import AgentDialer, agent_of
@@ -26,7 +26,6 @@ from kybern.rpc.errors import from_rpc
 # A function that runs a step on a node, and raises StatusError on failure.
 AskNode = Callable[[Node, pb.VolumeRequest], Awaitable[pb.VolumeResponse]]
 
-TOO_OLD = "its agent is too old for backups: upgrade it"
 
 _SERVICE = pb.DESCRIPTOR.services_by_name["NodeAgent"].full_name
 _LENGTH_DELIMITED = 2
@@ -55,11 +54,7 @@ _CONNECT_TIMEOUT = 10.0
 
 
 class AgentUnavailableError(BackupError):
-    """A node's agent does not answer, or is too old for the step. Another node may be able to run the step."""
-
-
-class AgentTooOldError(AgentUnavailableError):
-    """A node's agent does not know the step."""
+    """A node's agent does not answer. Another node may be able to run the step."""
 
 
 def over_grpc(dialer: AgentDialer) -> AskNode:
@@ -96,8 +91,6 @@ async def ask_over(connection: Connection, request: pb.VolumeRequest, data: byte
         response: pb.VolumeResponse = await call(_serialized(request, data), timeout=timeout)
     except grpc.aio.AioRpcError as error:
         texts = {
-            # Legacy (0.1.0): its agents make no backups.
-            grpc.StatusCode.UNIMPLEMENTED: TOO_OLD,
             grpc.StatusCode.UNAVAILABLE: "its agent does not answer",
             grpc.StatusCode.DEADLINE_EXCEEDED: f"its agent has not finished within {timeout:g} s",
         }
@@ -125,11 +118,6 @@ async def export_from(
         async for message in call(request):
             yield _parsed(message)
     except grpc.aio.AioRpcError as error:
-        # Legacy (0.3.0): its agents export nothing.
-        if error.code() == grpc.StatusCode.UNIMPLEMENTED:
-            raise AgentTooOldError(f"on node {node.name}: its agent is too old to export files: upgrade it") from error
-        if UNKNOWN_STEP in from_rpc(error).message:
-            raise AgentTooOldError(f"on node {node.name}: its agent is too old for this: upgrade it") from error
         if error.code() == grpc.StatusCode.UNAVAILABLE:
             raise AgentUnavailableError(f"on node {node.name}: its agent does not answer") from error
         raise BackupError(f"on node {node.name}: {from_rpc(error).message}") from error
@@ -183,7 +171,5 @@ async def ask_node(ask: AskNode, node: Node, request: pb.VolumeRequest) -> pb.Vo
     except StatusError as error:
         if error.reason == Reason.NOT_FOUND:
             raise NoRepositoryError(f"node {node.name} finds no repository at {request.repository.location}") from error
-        if UNKNOWN_STEP in error.message:
-            raise AgentTooOldError(f"on node {node.name}: its agent is too old for this: upgrade it") from error
         kind = AgentUnavailableError if error.code == 502 else type(from_status(error))
         raise kind(f"on node {node.name}: {error.message}") from error

@@ -17,7 +17,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from kybern.backups.errors import BackupError
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.tasks import spawn, stop
-from master.controllers.backups.agents import AgentTooOldError
 
 # A function that sends a backup the barrier's latest answer, and returns the point at which the backup waits. It raises
 # BackupError.
@@ -62,11 +61,6 @@ class Meeting:
         while True:
             try:
                 arrival = await exchange(answer)
-            except AgentTooOldError:
-                # Legacy (0.4.0): its agents read their volumes without waiting for others.
-                self.absences[name] = "its agent is too old to wait for other claims"
-                self._leave(name)
-                return
             except BackupError:
                 self._give_up(name, "its agent did not answer")
                 arrival = pb.MeetingPoint(left=True)

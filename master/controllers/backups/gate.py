@@ -20,7 +20,6 @@ from kybern import reasons
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.types import Node, decode
-from kybern.backups.steps import UNKNOWN_STEP
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config import retention
@@ -31,7 +30,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.problems import problems
 from master import request_gate
 from master.controllers.backups import volume_location
-from master.controllers.backups.agents import TOO_OLD, AskNode
+from master.controllers.backups.agents import AskNode
 
 # The gate opens after this many seconds in any case, so that a node that never returns cannot make the destination fill
 # up.
@@ -134,11 +133,8 @@ class PurgeGate:
         try:
             async with asyncio.timeout(_ASK_TIMEOUT):
                 self.learn([(await self._ask(node, pb.VolumeRequest(step=pb.VolumeRequest.COMPARE))).retention])
-        except TimeoutError:
+        except (TimeoutError, StatusError):
             return False
-        except StatusError as error:
-            # Legacy (0.3.0): its agents compare by themselves, and remember no retention.
-            return UNKNOWN_STEP in error.message or error.message == TOO_OLD
         return True
 
 

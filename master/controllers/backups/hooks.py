@@ -152,9 +152,6 @@ def warnings_of(response: pb.VolumeResponse, hooks: Sequence[pb.BackupHook], *, 
     """
     if not response.changed:
         return []
-    if not response.HasField("consistent"):
-        # Legacy (0.3.0): its agents pause only for the annotation, and do not say whether a backup is consistent.
-        return ["files changed while they were read; upgrade the node, whose agent cannot make backups consistent"]
     if pause_is_off:
         reason = f"`{SWITCH_ON}` lets backups pause the pods that write"
     elif response.pause_failure:

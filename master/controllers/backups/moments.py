@@ -37,10 +37,7 @@ class Party:
         return self.claims[0].name
 
     def answers(self) -> list[tuple[Item, pb.VolumeResponse]]:
-        """Return each claim with the node's response for it.
-
-        Legacy (0.3.0): its agents read only the first claim, so the others are backed up separately later.
-        """
+        """Return each claim with the node's response for it."""
         answers = [] if self.response is None else [self.response, *self.response.others]
         return list(zip(self.claims, answers, strict=False))
 

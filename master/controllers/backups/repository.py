@@ -93,7 +93,7 @@ class Destinations:
 
     async def open_other(self, location: str, secret: Mapping[str, bytes]) -> Destination:
         """Open another destination for reading. `secret` holds its password and credentials."""
-        # Legacy (0.2.0): nodes get another destination's password only if that version gave it to them.
+        # Stored (0.2.0): nodes get another destination's password only if that version gave it to them.
         password = Password(keys.text_of(secret, "with the other destination's credentials", "password"))
         credentials = {key: value for key, value in secret.items() if key != "password"}
         destination = Destination(access_to(location, credentials), password, self.routes.host.run)
@@ -135,7 +135,7 @@ class Destinations:
     async def _password(self, state: Mapping[str, str], destination: str) -> Password:
         """Read the backup password from its Secret. Generate a password only if the cluster has never had one."""
         had = backup_state.HAD_PASSWORD in state
-        # Legacy (0.2.0): that version did not record that it had a password, so its backups are the only evidence.
+        # Stored (0.2.0): that version did not record that it had a password, so its backups are the only evidence.
         if (secret := await self._secret(PASSWORD_SECRET)) is None and not had:
             if not await self.namespaces_backed_up(destination):
                 fresh = await asyncio.to_thread(keys.secret_of, Password(keys.generate(), private=True))
@@ -351,7 +351,7 @@ class OwnDestination(Destination):
     async def node_access(self, repository: Repository) -> pb.BackupRepository:
         """Return the location, credentials and password with which a node may open a repository.
 
-        Legacy (0.2.0): repositories of that version lack the key for nodes, so the owning cluster adds the key.
+        Stored (0.2.0): repositories of that version lack the key for nodes, so the owning cluster adds the key.
         """
         if not await repository.has_current_key():
             # A restore must not fail for a full or locked destination if another key will do.

@@ -12,7 +12,6 @@ from kybern.api.records.nodes import machines
 from kybern.api.syntax import ip
 from kybern.api.types import EndpointSlice, Node, Service, ServicePort
 from kybern.api.types.ingresses import proxy_ports
-from kybern.api.types.network import PORT_ERRORS
 from kybern.client.informer import Informer
 from kybern.config import validation
 from kybern.config.host_ports import reserved_host_ports
@@ -123,10 +122,6 @@ class BareMetalBalancer:
         refused = {port: reason for port, reason in refusals.items() if reason}
         if len(refused) == len(refusals):
             return Assignment([], refused)
-        if refused and any(PORT_ERRORS not in node.status.declared_features for node in self._nodes.all()):
-            # Legacy (0.1.0): its nodes would lead all ports of the address to the Service, their own sshd's too.
-            why = summary(refused)
-            raise NoAddressError(f"{why}, and not all nodes can serve the other ports alone yet")
         here = None
         if service.spec.external_traffic_policy == "Local":
             slices = self._slices.indexed(BY_SERVICE, str(service.key))

@@ -161,7 +161,7 @@ class IngressController(Controller):
         if chosen := {node.name for node in able if is_autostarted(node) or node.name not in held}:
             return chosen, ""
         if not able:
-            return set(), "no node can start the proxy by itself: add or upgrade a node"
+            return set(), "no node can start the proxy by itself: add a node"
         remedy = "free ports 80 and 443, or give the proxy others with `ingress` in node.yaml"
         return set(), f"{autostart.summary({node.name: held[node.name] for node in able})}; {remedy}"
 

@@ -206,7 +206,6 @@ def _facts(node: Node) -> object:
         is_load_balancer_node(node),
         node.serving_ips,
         node.spec.provider_id,
-        node.status.declared_features,
         proxy_ports(node),
     )
 

@@ -12,9 +12,8 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import wellknown
 from kybern.api.helpers.pods import node_affinity
-from kybern.api.helpers.pods.tolerations import DEFAULT_SECONDS, EXPLICIT_ANNOTATION, LEGACY_SECONDS, tolerates
+from kybern.api.helpers.pods.tolerations import DEFAULT_SECONDS, tolerates
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
@@ -40,35 +39,8 @@ FAILOVER_SECONDS = {taints.NOT_READY: 60, taints.UNREACHABLE: 0}
 Workload = ReplicaSet | StatefulSet | Job
 
 
-def _is_default_form(toleration: Toleration) -> bool:
-    return (
-        toleration.key in FAILOVER_SECONDS
-        and toleration.operator == "Exists"
-        and toleration.effect == taints.NO_EXECUTE
-    )
-
-
-def _is_legacy_form(toleration: Toleration) -> bool:
-    return _is_default_form(toleration) and toleration.toleration_seconds in LEGACY_SECONDS[toleration.key]
-
-
-def may_have_legacy_tolerations(pod: Pod) -> bool:
-    """A quick test that rules out every pod admitted by this version."""
-    return EXPLICIT_ANNOTATION not in pod.metadata.annotations and any(map(_is_legacy_form, pod.spec.tolerations))
-
-
 def _stated_tolerations(manifest: Mapping[str, Any]) -> set[Toleration]:
     return set(msgspec.convert((manifest.get("spec") or {}).get("tolerations") or (), tuple[Toleration, ...]))
-
-
-def _last_applied_tolerations(pod: Pod) -> set[Toleration]:
-    try:
-        return _stated_tolerations(
-            msgspec.json.decode(pod.metadata.annotations.get(wellknown.ANNOTATION_LAST_APPLIED, "{}"))
-        )
-    except (msgspec.DecodeError, AttributeError, RecursionError):
-        # The annotation is the user's text.
-        return set()
 
 
 class FailoverPolicy:
@@ -92,23 +64,9 @@ class FailoverPolicy:
         """The pod's controller, if it is of a kind that we know."""
         return next(filter(None, (_owner_in(informer, pod) for informer in self._workloads)), None)
 
-    def legacy_tolerations(self, pod: Pod) -> list[int]:
-        """Legacy (0.1.0): the positions of the short tolerations that it added to the pod as defaults."""
-        if not may_have_legacy_tolerations(pod):
-            return []
-        if pod.controller is not None and pod.controller.kind in ("DaemonSet", "Node"):
-            return []  # they never got defaults
-        workload, present = self.workload(pod), pod.spec.tolerations
-        declared = _stated_tolerations(workload.spec.template) if workload else _last_applied_tolerations(pod)
-        # Defaults were appended, not-ready first: a toleration of unreachable before that one is the user's.
-        first = next((at for at, t in enumerate(present) if t.key == taints.NOT_READY), 0)
-        return [at for at, t in enumerate(present) if at >= first and _is_legacy_form(t) and t not in declared]
-
     def tolerations(self, pod: Pod) -> list[Toleration]:
-        """The pod's tolerations, with the current default in place of legacy or missing ones."""
+        """The pod's tolerations, with the current default in place of missing ones."""
         result = list(pod.spec.tolerations)
-        for at in self.legacy_tolerations(pod):
-            result[at] = self._default(result[at].key)
         for key in FAILOVER_SECONDS:
             if not any(tolerates(t, Taint(key, "", taints.NO_EXECUTE)) for t in result):
                 result.append(self._default(key))

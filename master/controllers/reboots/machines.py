@@ -10,7 +10,6 @@ from typing import Protocol
 import grpc
 import grpc.aio
 
-from kybern.api import errors
 from kybern.api.types import Node
 from kybern.config.addresses import split
 from kybern.findings import Finding
@@ -129,8 +128,6 @@ class GrpcMachines:
         try:
             yield machine_pb2_grpc.MachineStub(connection.channel)
         except grpc.aio.AioRpcError as error:
-            if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-                raise errors.unavailable("its version of Kybern has no reboots; upgrade it") from error
             raise from_rpc(error) from error
         finally:
             await connection.close()

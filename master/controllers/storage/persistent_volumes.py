@@ -101,14 +101,6 @@ def node_affinity_of(node: Node) -> tuple[Document, bool]:
     return {"required": {"nodeSelectorTerms": [term]}}, host != node.name
 
 
-def source_on(node: Node, path: str) -> Document:
-    """The part of a volume's spec that names a directory of the node. Backup tools skip a `hostPath`."""
-    if wellknown.LOCAL_SOURCE_FEATURE in node.status.declared_features:
-        return {"local": {"path": path}}
-    # Legacy (0.2.0): its agents would neither create nor remove the directory of a `local` volume.
-    return {"hostPath": {"path": path, "type": "DirectoryOrCreate"}}
-
-
 def volume_name(claim: Object) -> str:
     """The name of the volume that is provisioned for a claim."""
     return f"pvc-{claim.uid}"
@@ -131,7 +123,8 @@ def new_volume(claim: Item, kind: Item, node: Node, root: str) -> Document:
         "accessModes": claim.spec.get("accessModes") or ["ReadWriteOnce"],
         "capacity": {"storage": ((claim.spec.get("resources") or {}).get("requests") or {}).get("storage", "0")},
         "claimRef": reference(claim),
-        **source_on(node, f"{root.rstrip('/')}/{folder}"),
+        # Backup tools would skip a `hostPath`.
+        "local": {"path": f"{root.rstrip('/')}/{folder}"},
         "nodeAffinity": affinity,
         "persistentVolumeReclaimPolicy": kind.reclaim_policy,
         "storageClassName": kind.name,
@@ -211,7 +204,7 @@ class PersistentVolumeController(Controller):
         self._nodes = self.watch(
             kinds.NODES,
             self._of_node,
-            facts=lambda n: (n.uid, n.ready, n.spec.unschedulable, n.metadata.labels, n.status.declared_features),
+            facts=lambda n: (n.uid, n.ready, n.spec.unschedulable, n.metadata.labels),
         )
 
     def _of_claim(self, claim: Item) -> Iterable[Key]:
@@ -418,7 +411,7 @@ class PersistentVolumeController(Controller):
             return None
         if volume.metadata.annotations.get(PROVISIONED_BY) != PROVISIONER:
             return None
-        if await self._convert(volume) or (now == "Bound" and claim and await self._note_for_trash(volume, claim)):
+        if now == "Bound" and claim and await self._note_for_trash(volume, claim):
             return None
         return await self._reclaim(volume, released=now == "Released" and deletes)
 
@@ -435,16 +428,6 @@ class PersistentVolumeController(Controller):
             return False
         meta = {"resourceVersion": volume.metadata.resource_version, "annotations": notes}
         await self.client.patch(PERSISTENT_VOLUMES, volume.name, {"metadata": meta})
-        return True
-
-    async def _convert(self, volume: Item) -> bool:
-        """Legacy (0.2.0): its `hostPath` volumes become `local` ones with their node. Returns whether this one did."""
-        node, path = self._nodes.get(Key("", node_of(volume))), volume_binding.host_path_of(volume)
-        if node is None or not path or (source := source_on(node, path)).keys() <= volume.spec.keys():
-            return False
-        # Conditional, because a restore may just have changed the path.
-        meta = {"uid": volume.uid, "resourceVersion": volume.metadata.resource_version}
-        await self.client.patch(PERSISTENT_VOLUMES, volume.name, {"metadata": meta, "spec": {**NO_SOURCE, **source}})
         return True
 
     async def _unbind(self, volume: Item) -> None:
@@ -476,7 +459,7 @@ class PersistentVolumeController(Controller):
                 self.events.record(volume, "VolumeFailedDelete", text, type="Warning")
                 return _SHARED_RETRY
             if LOCAL_FINALIZER not in finalizers:
-                # Legacy (0.1.0): early builds provisioned volumes without the finalizer.
+                # Without the finalizer, the volume would go before its node has removed the directory.
                 await self._set_finalizers(volume, [*finalizers, LOCAL_FINALIZER])
                 return None
             # Conditional, because the policy may just have been changed to Retain.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-import grpc
 import msgspec
 
 from kybern.api import offload, resources
@@ -12,7 +11,7 @@ from kybern.api.errors import StatusError
 from kybern.api.types import Node
 from kybern.api.types.base import decode
 from kybern.api.types.ingresses import SERVING, proxy_listens
-from kybern.connections import NO_ANSWER, NODE_TIMEOUT, OLDER_AGENT, Attempt, Evidence, PortState, PortStates
+from kybern.connections import NO_ANSWER, NODE_TIMEOUT, Attempt, Evidence, PortState, PortStates
 from kybern.explain.cluster_state import Connections, Published
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.apiserver.registry.pod_location import agent_address
@@ -55,13 +54,7 @@ async def _ask(agents: NodeAgents, name: str, node: bytes, request: pb.ConnectRe
     try:
         location = PodLocation(name, agent_address(msgspec.json.decode(node)), "", "")
         async with asyncio.timeout(NODE_TIMEOUT), agents.stub(location) as stub:
-            try:
-                return await stub.Connect(request)
-            except grpc.aio.AioRpcError as error:
-                if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-                    # Legacy (0.5.0): its agents lack the call.
-                    return OLDER_AGENT
-                raise
+            return await stub.Connect(request)
     except (StatusError, TimeoutError):
         return NO_ANSWER
 

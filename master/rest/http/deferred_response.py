@@ -51,11 +51,11 @@ class DeferredResponse:
         """Whether it is too late for another status."""
         return self._beginning is not None
 
-    def begin_later(self, delay: float = _HEADER_DELAY) -> None:
+    def begin_later(self) -> None:
         """Send the headers shortly, unless `cancel` is called first."""
         self.cancel()
         if self._beginning is None:
-            self._timer = asyncio.get_running_loop().call_later(delay, self._start)
+            self._timer = asyncio.get_running_loop().call_later(_HEADER_DELAY, self._start)
 
     def cancel(self) -> None:
         """Do not begin by itself any more."""

@@ -262,9 +262,6 @@ class Session:
             if node not in self._silent_nodes:
                 self._silent_nodes.add(node)
                 text = f"node {node} does not answer, so {self._MISSING} are missing ({error})"
-                if cursor.source.site is not None and error.reason == Reason.METHOD_NOT_ALLOWED:
-                    # Legacy (0.3.0): its agents keep no access log.
-                    text = f"node {node} runs a version that keeps no access log; upgrade it"
                 await self._send([Notice(text, incomplete=True)])
             raise
 

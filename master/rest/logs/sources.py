@@ -11,8 +11,6 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any
 
-import grpc
-import grpc.aio
 import msgspec
 
 from kybern.api import offload, resources
@@ -50,7 +48,7 @@ class Source:
     container_id: str
     started: datetime | None = None
     running: bool = False
-    # Whether there is a later run. Legacy (0.2.0): its agents find a container's run by `previous`.
+    # Whether there is a later run.
     previous: bool = False
     failed: bool = False
     # From when on its log is kept, if its beginning is not.
@@ -182,13 +180,7 @@ class Workload:
         try:
             location = PodLocation(name, agent_address(node), "", "")
             async with asyncio.timeout(_NODE_TIMEOUT), self._nodes.stub(location) as stub:
-                try:
-                    response = await stub.KeptLogs(request)
-                except grpc.aio.AioRpcError as error:
-                    if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-                        # Legacy (0.2.0): its agents keep no logs of deleted pods.
-                        return "runs a version that keeps no logs of deleted pods; upgrade it"
-                    raise
+                response = await stub.KeptLogs(request)
             for log in response.logs:
                 await offload.next_item()
                 ref, owner = log.container, log.owner

@@ -19,9 +19,6 @@ from master.rest.streaming.node_client import NodeAgents
 
 _TEXT = {"Content-Type": "text/plain; charset=utf-8", "Cache-Control": "no-cache, private"}
 
-# Legacy (0.1.0): its agents do not say that they have accepted a request.
-_OLD_AGENT_DELAY = 3.0
-
 _STREAMS = {"All": "", "Stdout": "stdout", "Stderr": "stderr"}
 _PROTOCOLS = {
     "": MessageForm.BINARY,
@@ -65,7 +62,6 @@ class LogHandler:
             try:
                 if request.follow:
                     # The log may stay silent, so its headers cannot wait for it; but a slow node's refusal needs them.
-                    deferred.begin_later(_OLD_AGENT_DELAY)
                     await stream.initial_metadata()
                     deferred.begin_later()
                 async for piece in stream:

@@ -205,7 +205,3 @@ class BindPlugin(Protocol):
             StatusError: the API refused or failed.
         """
         ...
-
-
-# Legacy (0.1.0): the released name of `UnfitError`.
-Unfit = UnfitError

@@ -192,12 +192,6 @@ class ResourceCache:
             self._watchers.add(watcher)
         return watcher
 
-    def send_bookmarks(self, watcher: Watcher, every: int, skipped: int) -> None:
-        """See `Watcher.skip_bookmarks`; with `every` 0, it gets none."""
-        if every:
-            watcher.skip_bookmarks(every, skipped)
-            self.bookmarked.add(watcher)
-
     def unwatch(self, watcher: Watcher) -> None:
         """End a watch."""
         self._watchers.discard(watcher)

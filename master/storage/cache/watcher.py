@@ -101,13 +101,11 @@ class Watcher:
         "_backlog",
         "_backlog_bytes",
         "_bookmark_due",
-        "_bookmark_every",
         "_bookmarked",
         "_ended",
         "_namespace",
         "_revision",
         "_since",
-        "_skipped_bookmarks",
         "_unfiltered",
         "_unread_bookmarks",
         "_waiting",
@@ -126,9 +124,6 @@ class Watcher:
         self._backlog_bytes = 0
         self._unread_bookmarks = 0
         self._bookmark_due = False
-        # The client gets one of this many bookmarks.
-        self._bookmark_every = 1
-        self._skipped_bookmarks = 0
         # Whether the client gets a bookmark for a revision again, as a sign of life; and the revision of its last.
         self.repeats_bookmarks = True
         self._bookmarked = -1
@@ -154,16 +149,11 @@ class Watcher:
         elif self._backlog_bytes > MAX_BACKLOG_BYTES:
             self.end(expired(f"the watch is too slow: more than {MAX_BACKLOG_BYTES >> 20} MiB are pending; list again"))
 
-    def skip_bookmarks(self, every: int, skipped: int) -> None:
-        """Send only one of so many bookmarks, as if `skipped` had been skipped already."""
-        self._bookmark_every, self._skipped_bookmarks = every, skipped % every
-
     def bookmark(self, revision: int) -> None:
         """Schedule a bookmark: every change up to `revision` has been offered."""
         self._revision = revision
-        self._skipped_bookmarks += 1
-        if self._skipped_bookmarks >= self._bookmark_every and (self.repeats_bookmarks or revision != self._bookmarked):
-            self._skipped_bookmarks, self._bookmarked = 0, revision
+        if self.repeats_bookmarks or revision != self._bookmarked:
+            self._bookmarked = revision
             self._bookmark_due = True
             self._wake.set()
         if not self._wake.is_set():

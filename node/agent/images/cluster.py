@@ -7,14 +7,14 @@ import dataclasses
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress
-from itertools import product, zip_longest
+from itertools import product
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import grpc.aio
 
 from kybern import reasons
 from kybern.api import errors
-from kybern.api.errors import Reason, StatusError
+from kybern.api.errors import StatusError
 from kybern.api.records.nodes.pull_faults import PullFault
 from kybern.api.types import Secret
 from kybern.api.types.base import decode
@@ -80,12 +80,12 @@ class ClusterImages:
         request = pb.ResolveImageRequest(reference=str(reference))
         seconds = _OPTIONAL_TIMEOUT if optional else _TIMEOUT
         answer = await self._ask(lambda stub: stub.Resolve(request), seconds)
-        self.may_be_pushed = answer is not None and answer.ever_pushed
-        if answer is None or not answer.image:
+        self.may_be_pushed = answer.ever_pushed
+        if not answer.image:
             return None
         from node.images.pushed import PushedSource  # noqa: PLC0415 - loaded at the first use
 
-        agents = [AgentAddress(*pair) for pair in zip_longest(answer.nodes, answer.agents, fillvalue="")]
+        agents = [AgentAddress(*pair) for pair in zip(answer.nodes, answer.agents, strict=True)]
         return PushedSource(answer.image, agents, self._blobs)
 
     async def pull(self, text: str, login: Login | None) -> Image:
@@ -215,17 +215,13 @@ class ClusterImages:
             answer = await self._ask(lambda stub: stub.Endpoints(request), seconds)
         except StatusError as error:
             log.info("the settings for %s cannot be read now: %s", registry, error)
-            answer = self._endpoints.get(registry)
-        if answer is None:
-            return pb.RegistryEndpointsResponse()
+            return self._endpoints.get(registry, pb.RegistryEndpointsResponse())
         if len(self._endpoints) >= _MAX_REMEMBERED:
             del self._endpoints[next(iter(self._endpoints))]
         self._endpoints[registry] = answer
         return answer
 
-    async def _ask(self, call: Callable[[images_pb2_grpc.ImagesAsyncStub], Awaitable[T]], seconds: float) -> T | None:
-        """Legacy (0.1.0): its masters serve no images, so the result is None."""
-
+    async def _ask(self, call: Callable[[images_pb2_grpc.ImagesAsyncStub], Awaitable[T]], seconds: float) -> T:
         def on(channel: grpc.aio.Channel) -> Awaitable[T]:
             return call(images_pb2_grpc.ImagesStub(channel))
 
@@ -234,10 +230,6 @@ class ClusterImages:
                 return await self._client.read_from(on)
         except TimeoutError:
             raise errors.unavailable(f"no master answers within {seconds:.0f} s") from None
-        except StatusError as error:
-            if error.reason != Reason.METHOD_NOT_ALLOWED:
-                raise
-            return None
 
 
 def _in_order(endpoints: pb.RegistryEndpointsResponse) -> list[tuple[pb.RegistryEndpoint, bool]]:

@@ -51,7 +51,7 @@ class Step(Enum):
 
 
 def holder_of(node: Node) -> Claim:
-    """The Node's claim. Legacy (0.2.0): its agents, like kubelets, make none and are known by their address."""
+    """The Node's claim. Kubelets make none, and are known by their address."""
     return claim_of(node.metadata.annotations) or Claim(0, "", "", node.internal_ip)
 
 

@@ -58,6 +58,7 @@ KUBERNETES_VERSION = "1.37.0"
 CHECK_INTERVAL = 10.0
 _CONFLICT_RETRY_INTERVAL = 0.2
 _SHUTDOWN_TIMEOUT = 3.0
+# Legacy (0.6.0): its masters and clients take a node without these, or `finished_pods.FEATURE`, for an older one.
 _FEATURES = (PORT_ERRORS, node_findings.FEATURE, wellknown.LOCAL_SOURCE_FEATURE)
 
 

@@ -314,7 +314,7 @@ class ActionExecutor:
     async def _check_sandbox(self, sandbox: Sandbox, config: ContainerConfig) -> None:
         """Have the sandbox replaced if a container with no-new-privileges would restart under an unfit runtime.
 
-        Legacy (0.5.0): it chose crun also where such a container cannot send signals.
+        Stored (0.5.0): it chose crun also where such a container cannot send signals.
 
         A container follows the runtime of its sandbox, so one that crashes for that reason would go on crashing after
         the upgrade. Only a restart counts, so that neither an upgrade nor `kubectl debug` stops a pod that works. A pod

@@ -170,7 +170,7 @@ class PodFacts:
             return False
         if (own := round_of(container)) is not None and (last := round_of(by)) is not None:
             return own <= last
-        # Legacy (0.2.0): its containers are ordered by time, like those known only from the status.
+        # Stored (0.2.0): its containers are ordered by time, like those known only from the status.
         # A clock that is set back confuses this.
         return container.created_at <= (by.finished_at or by.created_at)
 

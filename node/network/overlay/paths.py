@@ -111,7 +111,7 @@ def candidates(
     if way is not Reachability.NONE and transport != "direct":
         clear.append(VXLAN)
     if not probed:
-        # Legacy (0.2.0): its agents answer no probes, and take this path at their end.
+        # Without probes, both ends take the same first path.
         return tuple(clear[:1])
     if encrypts and (relaying or (transport == "auto" and (is_public(own, peer) or not is_bound))):
         return (WIREGUARD, *clear)

@@ -109,8 +109,8 @@ class PolicyEnforcer:
     async def enforced(self, pod: Key) -> None:
         """A pod in a namespace without policies waits only until that is known."""
         if not self._policies.has_synced:
-            # Static pods must start without the API. Legacy (0.1.0): its masters serve no NetworkPolicies.
-            if self._local.get(pod) is None or self._policies.unserved:
+            # Static pods must start without the API.
+            if self._local.get(pod) is None:
                 return
             await self._policies.synced()
         if pod.namespace in self._parsed:

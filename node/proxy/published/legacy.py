@@ -1,4 +1,4 @@
-"""Legacy (0.6.0): its nodes served published ports past the host's firewall. Keeps a file in the data directory.
+"""Stored (0.6.0): its nodes served published ports past the host's firewall. Keeps a file in the data directory.
 
 An upgrade must not close them, so a node inherits those that its firewall might close although no rule names them.
 Such a port bypasses the firewall, for the namespace that had it, until a rule names it.

@@ -62,7 +62,7 @@ def compile_frame(pods: Network, own: Iterable[Address], in_use: Iterable[tuple[
         "published": (
             f"{_HAS_PROGRAM} goto to-host",
             f"ip saddr {pods} accept",
-            # Legacy (0.6.0): see `legacy.py`.
+            # Stored (0.6.0): see `legacy.py`.
             f"{_BY_PORT} @inherited accept",
             "goto to-host",
         ),

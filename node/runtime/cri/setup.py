@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 PLUGIN = "kybern"
 # Runtimes take the first file by name. Plugins that add to another's network, such as Multus, begin theirs with 00.
 CONFIGURATION = "01-kybern.conflist"
-# Legacy (0.2.0): its name for our CNI configuration, which hid those plugins.
+# Stored (0.2.0): its name for our CNI configuration, which hid those plugins.
 OLD_CONFIGURATION = "00-kybern.conflist"
 _VERSION = "0.4.0"
 _PAUSE_CONFIG = {"Entrypoint": [pause.PAUSE_COMMAND]}

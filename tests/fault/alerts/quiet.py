@@ -1,7 +1,7 @@
 """Ordinary work on a cluster, which must send nothing.
 
 A lab has no systemd. Its daemons get a `systemctl` that answers as systemd does in a shutdown or a restart, and the
-upgrade is the restarts of `kybern upgrade` in their order, without another version.
+upgrade is the restarts of `kybern cluster upgrade` in their order, without another version.
 """
 
 from __future__ import annotations

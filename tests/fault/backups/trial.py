@@ -59,7 +59,7 @@ class Trial:
             self._round(self._rng.choice(self._tenants), action, [_RESTORE_STORE, self._rng.choice(KINDS)])
         for tenant in self._tenants:
             self._settle(tenant)
-            self._succeed("volume", "backup", *CLAIMS, "-n", tenant.name)
+            self._succeed("backup", "volume", "run", *CLAIMS, "-n", tenant.name)
             self._verify_backups(tenant, again=True)
 
     def _prepare(self) -> None:
@@ -72,7 +72,7 @@ class Trial:
             tenant.change(self._rng)
             tenant.take_starts()
             began = time.monotonic()
-            self._succeed("volume", "backup", *CLAIMS, "-n", tenant.name)
+            self._succeed("backup", "volume", "run", *CLAIMS, "-n", tenant.name)
             self._duration = time.monotonic() - began
         secret = self._cluster.get("-n", "kube-system", "secret/volume-backup-password")
         self._password = base64.b64decode(secret["data"]["password"]).decode()
@@ -84,7 +84,8 @@ class Trial:
         home = tenant.nodes[CLAIMS[0]]
         other = next(node for node in self._cluster.lab.file.nodes if node != home)
         options = {"backup": (), "restore": ("--overwrite",), "move": ("--to", other)}[action]
-        with self._start("volume", action, *CLAIMS, *options, "-n", tenant.name) as command:
+        verb = {"backup": "backup volume run", "restore": "backup volume restore", "move": "volume move"}[action]
+        with self._start(*verb.split(), *CLAIMS, *options, "-n", tenant.name) as command:
             try:
                 for kind in kinds:
                     if kind == _RESTORE_STORE:
@@ -160,7 +161,9 @@ class Trial:
 
     def _verify_backups(self, tenant: Tenant, *, again: bool = False) -> None:
         """Restore what is listed with restic alone."""
-        backups: list[dict[str, Any]] = json.loads(self._succeed("volume", "list", "-o", "json", "-n", tenant.name))
+        backups: list[dict[str, Any]] = json.loads(
+            self._succeed("backup", "volume", "list", "-o", "json", "-n", tenant.name)
+        )
         assert {backup["claim"] for backup in backups} == set(CLAIMS), "a claim has no backup any more"
         for backup in (backup for backup in backups if again or backup["id"] not in self._verified):
             with tempfile.TemporaryDirectory() as target:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import io
-import json
 import sys
 from pathlib import Path
 
@@ -15,7 +13,6 @@ import yaml
 
 from kybern import pki, reasons
 from kybern.admin import call_handler
-from kybern.admin.fleet.connection import legacy_lists
 from kybern.admin.fleet.upgrades.upgrade_conditions import OF_OBJECTS, ApiPath, of_objects
 from kybern.admin.host.calls import Listing, Lists
 from kybern.bootstrap import membership
@@ -48,7 +45,7 @@ def embed_files(kubeconfig: Path) -> None:
     kubeconfig.write_text(yaml.safe_dump(document))
 
 
-async def test_a_master_lists_objects_as_a_released_one_is_made_to(tmp_path: Path, monkeypatch) -> None:
+async def test_a_master_lists_objects_page_by_page(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(call_handler, "PAGE_SIZE", 1)
     async with (
         ApiServer(MemoryStore(), cluster=Cluster()) as server,
@@ -61,13 +58,9 @@ async def test_a_master_lists_objects_as_a_released_one_is_made_to(tmp_path: Pat
         embed_files(kubeconfig := served.kubeconfig())
         listing = msgspec.json.encode(Listing(str(kubeconfig), "x", list(ApiPath), [("spec", "unschedulable")]))
         lists = await call_handler.answer(tmp_path, "list-objects", listing)
-        released = await asyncio.to_thread(legacy_lists.lists, json.loads(listing))
     assert isinstance(lists, Lists)
-    assert lists.items == released["items"]
-    assert lists.errors.keys() == released["errors"].keys()
     assert ["unschedulable" in node["spec"] for node in lists.items[ApiPath.NODES]] == [False, False]
-    # This server stores no images.
-    assert OF_OBJECTS.keys() - of_objects(lists.items.__getitem__).keys() == {"tagged-builds"}
+    assert of_objects(lists.items.__getitem__).keys() == OF_OBJECTS.keys()
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -13,12 +12,13 @@ import pytest
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.cluster.status import STATUS_KINDS, ServiceStatus, awaited_services, status_of
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import Note
-from kybern.admin.compose.policy import COMPOSE, OLDER
 from kybern.admin.compose.verbs.lifecycle import Lifecycle
+from kybern.admin.compose.verbs.scope import Scope
 from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.api.errors import unavailable
 from kybern.api.kinds.apps import STATEFUL_SETS
@@ -32,9 +32,6 @@ from kybern.document import Document
 from kybern.rpc.agents import AgentDialer
 from tests.integration.control.served import ServedWorld, serving
 from tests.integration.rest.serving import serve
-
-# The options of `kybern compose up`. A test of `kybern apply --compose` asks for it with `like_up=False`.
-up_options = partial(ApplyOptions, like_up=True)
 
 
 class NoAgents(AgentDialer):
@@ -72,17 +69,21 @@ class Shop:
         file, self.said = self.folder / "compose.yaml", ""
         file.write_text(f"services:\n  {name}: {{image: a, stop_grace_period: 1s, {service}}}\n{rest}")
         with user_errors():
-            applier = Applier(self.client, options or up_options(), self)
+            applier = Applier(self.client, options or ApplyOptions(), self)
             await applier.apply(load(LoadOptions([file], name="shop")), ConvertOptions(**settings))
 
     async def roll_back(self) -> None:
-        await Applier(self.client, up_options(), self).roll_back()
+        await Applier(self.client, ApplyOptions(), self).roll_back()
 
-    async def delete(self, *, volumes: bool = True, like_down: bool = True) -> None:
-        """`kybern compose down` beside the last file, or else `kybern delete --compose`."""
+    async def delete(self, *, volumes: bool = True) -> None:
+        """`kybern compose --profile '*' down --remove-orphans` beside the last file."""
         file = self.folder / "compose.yaml"
-        project = load(LoadOptions([file], name="shop")) if like_down and file.exists() else None
-        await Lifecycle(self.client, self).delete(project, volumes=volumes, policy=COMPOSE if like_down else OLDER)
+        project = load(LoadOptions([file], name="shop", profiles=["*"])) if file.exists() else None
+        await Lifecycle(self.client, self).down(Scope((), project), volumes=volumes, orphans=True)
+
+    async def status(self) -> list[ServiceStatus]:
+        documents, awaited = await self.client.labelled(*STATUS_KINDS), await awaited_services(self.client)
+        return await status_of(self.client, documents, (), awaited)
 
     async def complete(self, task: str) -> Document:
         """Let the pods of a task exit with 0, and return its Job once that has ended."""

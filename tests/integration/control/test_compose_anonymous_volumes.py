@@ -19,7 +19,7 @@ from kybern.admin.compose.verbs.up import Applier, ApplyOptions, Recreate
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop
 
-UP = ApplyOptions(like_up=True)
+UP = ApplyOptions()
 RENEW = replace(UP, recreate=Recreate.ALWAYS, renews_volumes=True, services=["db"])
 MOUNTS = "volumes: [/code, 'uploads:/uploads']"
 TOP = "volumes: {uploads: }\n"

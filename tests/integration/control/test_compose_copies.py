@@ -11,12 +11,12 @@ from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.mounted import Parent
-from kybern.admin.compose.verbs.up import Applier
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.resources import CONFIG_MAPS, INGRESSES, SECRETS
 from kybern.cli.util.compose_project import user_errors
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import open_shop, up_options
+from tests.integration.control.compose_shop import open_shop
 
 ORIGINAL = Parent("shop", "shop", is_copy=True)
 WITH_HOST = ConvertOptions(https=HttpsChoices((Site("web", "copy.test"),)))
@@ -37,7 +37,7 @@ async def up(other, settings=None, **options):
     file = other.folder / "other.yaml"
     file.write_text("services: {web: {image: a, expose: [80]}}")
     with user_errors():
-        applier = Applier(other.client, up_options(**options), other)
+        applier = Applier(other.client, ApplyOptions(**options), other)
         await applier.apply(load(LoadOptions([file], name="other")), settings or ConvertOptions())
 
 

@@ -9,10 +9,11 @@ from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
 from kybern.admin.compose.execute.objects import Apply
 from kybern.admin.compose.execute.pods import AwaitHealthy
 from kybern.admin.compose.observe import observation
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api.kinds.apps import DEPLOYMENTS
 from kybern.errors import UserError
 from kybern.findings import Finding, Next, Ref
-from tests.integration.control.compose_shop import open_shop, up_options
+from tests.integration.control.compose_shop import open_shop
 
 LIMITS = "mem_limit: 1024m, cpus: 1.0"
 
@@ -41,7 +42,7 @@ def fail_waits(monkeypatch, count):
 async def test_an_undone_edit_is_no_success_when_the_old_service_comes_back_late(shop, monkeypatch, edit):
     fail_waits(monkeypatch, 2)
     with pytest.raises(UserError, match="not healthy"):
-        await shop.apply(edit, options=up_options(atomic=True))
+        await shop.apply(edit, options=ApplyOptions(atomic=True))
     await Rollout(shop.client, 60, shop.progress).wait([("Deployment", "db")])
     await shop.apply("command: [next]")
     await shop.roll_back()
@@ -51,7 +52,7 @@ async def test_an_undone_edit_is_no_success_when_the_old_service_comes_back_late
 async def test_the_advice_after_going_back_names_no_pod_that_is_gone(shop, monkeypatch):
     fail_waits(monkeypatch, 1)
     with pytest.raises(UserError, match="kybern logs deployment/db -n shop --since 1h") as raised:
-        await shop.apply("command: [bad]", options=up_options(atomic=True))
+        await shop.apply("command: [bad]", options=ApplyOptions(atomic=True))
     assert raised.value.hint == "the project is back at the previous apply"
 
 
@@ -62,5 +63,5 @@ async def test_ctrl_c_warns_unless_all_is_applied(shop, monkeypatch, operation):
 
     monkeypatch.setattr(operation, "run", interrupt)
     with pytest.raises(asyncio.CancelledError):
-        await shop.apply("command: [next]", options=up_options(wait=True))
+        await shop.apply("command: [next]", options=ApplyOptions(wait=True))
     assert ("may be half changed" in shop.said) == (operation is Apply)

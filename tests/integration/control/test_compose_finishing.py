@@ -12,10 +12,11 @@ from kybern.admin.compose.cluster.objects import RESOURCES
 from kybern.admin.compose.cluster.rollout import pending
 from kybern.admin.compose.verbs.containers import containers
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api.records.compose import finished_pods
 from kybern.api.resources import PODS
 from kybern.document import Document
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 
 SERVER = "expose: [80]"
 
@@ -58,7 +59,7 @@ async def test_a_finished_task_runs_again_only_if_it_is_named_or_edited(shop: Sh
     await Lifecycle(shop.client, shop).restart(Scope())
     assert db(shop)["spec"]["replicas"] == 0
 
-    await shop.apply("", options=up_options(services=["db"]))
+    await shop.apply("", options=ApplyOptions(services=["db"]))
     assert db(shop)["spec"]["replicas"] == 1
     await finish(shop)
     await Lifecycle(shop.client, shop).start(Scope(["db"]))

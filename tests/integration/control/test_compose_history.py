@@ -9,11 +9,12 @@ import pytest
 
 from kybern.admin.compose.cluster.lock import Lock, LostLockError, read_journal
 from kybern.admin.compose.cluster.objects import images_of
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api import errors, resources
 from kybern.api.records.compose import deploys
 from kybern.cli.main import run
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import open_shop, up_options
+from tests.integration.control.compose_shop import open_shop
 
 GIT = shutil.which("git") or "git"
 
@@ -71,7 +72,7 @@ async def test_deploys_are_listed_without_values_and_a_rollback_names_one(shop, 
 async def test_a_wait_that_hangs_does_not_hold_up_the_rollback(shop):
     await shop.apply("", "  web: {image: good}")
     shop.world.agents.waits["bad"] = {"reason": "CrashLoopBackOff"}
-    hanging = asyncio.create_task(shop.apply("", "  web: {image: bad}", up_options(wait=True)))
+    hanging = asyncio.create_task(shop.apply("", "  web: {image: bad}", ApplyOptions(wait=True)))
     async with asyncio.timeout(100):
         while not getattr((await read_journal(shop.client))[0].holder, "gives_way", False):  # noqa: ASYNC110
             await asyncio.sleep(0.05)

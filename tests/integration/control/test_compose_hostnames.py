@@ -13,7 +13,7 @@ from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS as CLAIMS
 from tests.integration.control.compose_shop import open_shop
 
-UP = ApplyOptions(like_up=True)
+UP = ApplyOptions()
 DATA = "volumes: [/data]"
 HOSTNAME = "3f2a9c01b7de"
 

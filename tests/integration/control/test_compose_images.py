@@ -13,10 +13,11 @@ from kybern.admin.compose import inspected, naming
 from kybern.admin.compose.cluster.objects import RESOURCES
 from kybern.admin.compose.convert.service import anonymous
 from kybern.admin.compose.notes import BlockedError
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api import resources
 from kybern.api.wellknown import COMPOSE_PULL_SECRET
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 
 OLDER_NODE = {"metadata": {"name": "old"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
 
@@ -34,11 +35,11 @@ async def test_an_images_volume_gets_a_claim_unless_a_container_has_its_data(sho
     assert "deployment/db unchanged" in shop.said
     as_released = {"metadata": {"annotations": {inspected.ANNOTATION: None}}}
     await shop.client.api.patch(resources.DEPLOYMENTS, "db", as_released, "shop")
-    await shop.apply("", options=up_options(force=True))
+    await shop.apply("", options=ApplyOptions(force=True))
     assert "deployment/db unchanged" in shop.said
     with pytest.raises(UserError, match="only the running container has the data in /db"):
         await shop.apply("command: new")
-    await shop.apply("command: new", options=up_options(force=True))
+    await shop.apply("command: new", options=ApplyOptions(force=True))
     assert shop.claims() == {"/db": anonymous.claim_name("db", "/db")}
 
 
@@ -109,7 +110,7 @@ async def test_a_rollback_does_not_replace_a_container_that_an_older_node_kept_u
     await shop.apply(service)
     await shop.apply(service, "  extra: {image: b, stop_grace_period: 1s}")
     await shop.roll_back()
-    await shop.apply(f"{service}, command: new", options=up_options(force=True))
+    await shop.apply(f"{service}, command: new", options=ApplyOptions(force=True))
     with pytest.raises(BlockedError) as blocked:
         await shop.roll_back()
     assert any("may have a VOLUME" in note.text for note in blocked.value.notes)
@@ -146,7 +147,7 @@ async def test_a_refusal_names_the_option_that_sends_only_the_projects_logins(
     account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}}
     await shop.client.apply({**account, "imagePullSecrets": [{"name": "own"}]}, force=False, manager="user")
     for sends in (True, True, False):
-        await shop.apply("", web, options=up_options(with_registry_auth=sends, prune=True))
+        await shop.apply("", web, options=ApplyOptions(with_registry_auth=sends, prune=True))
         assert "deployment/db unchanged" in shop.said
     (stored,) = shop.read(resources.SECRETS, COMPOSE_PULL_SECRET)["data"].values()
     assert json.loads(base64.b64decode(stored)) == {"auths": {"reg.example": {"auth": "dTpw"}}}

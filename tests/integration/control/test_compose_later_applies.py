@@ -11,13 +11,13 @@ import pytest
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES
-from kybern.admin.compose.cluster.status import project_status
 from kybern.admin.compose.convert.service import networks
 from kybern.admin.compose.images import cluster_images
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api import resources
 from kybern.errors import UserError
 from kybern.explain.model import State
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 from tests.waiting import eventually_async
 
 
@@ -35,7 +35,7 @@ async def test_a_checkout_without_the_file_of_a_secret_or_config_changes_nothing
     await shop.apply(*project)
     for name in files:
         (shop.folder / name).unlink()
-    await shop.apply(*project, up_options(dry_run=True))
+    await shop.apply(*project, ApplyOptions(dry_run=True))
     assert "Nothing would change." in shop.said
     assert shop.said.count("keeps the contents") == 3
 
@@ -90,8 +90,8 @@ async def test_status_shows_every_way_in_and_the_services_that_an_apply_did_not_
     ports = "ports: ['127.0.0.1:81:80', {target: 80, published: 82, mode: host}], x-kybern: {https: a.example.org}"
     waiting = "  web: {image: a, depends_on: {db: {condition: service_completed_successfully}}}"
     with pytest.raises(UserError, match="stops before web"):
-        await shop.apply(ports, waiting, up_options(timeout=0))
-    db, web = await project_status(shop.client, [])
+        await shop.apply(ports, waiting, ApplyOptions(timeout=0))
+    db, web = await shop.status()
     assert db.ports == ["127.0.0.1:81:80", "82:80"]
     assert db.hosts == ["a.example.org"]
     assert web.service == "web"

@@ -20,10 +20,9 @@ from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.notes import BlockedError
 from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import Applier
-from kybern.api.errors import forbidden
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.cli.util.compose_logs import ServicePrinter, stay
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 
 WEB = "  web: {image: b, stop_grace_period: 1s, depends_on: [db], deploy: {replicas: %d}}\n"
 
@@ -98,10 +97,10 @@ async def test_rm_takes_only_what_is_stopped_and_no_volume(shop: Shop) -> None:
 
 async def test_what_was_prepared_for_a_run_is_no_orphan(shop: Shop) -> None:
     web = "  web: {image: b, environment: {PASSWORD: secret}}"
-    await shop.apply("", web, up_options(services=["web"], idle=["web"]))
-    await shop.apply("", web.replace("{image", "{profiles: [x], image"), up_options(prune=True))
+    await shop.apply("", web, ApplyOptions(services=["web"], idle=["web"]))
+    await shop.apply("", web.replace("{image", "{profiles: [x], image"), ApplyOptions(prune=True))
     assert "removed" not in shop.said
-    await shop.apply("", "", up_options(prune=True))
+    await shop.apply("", "", ApplyOptions(prune=True))
     assert "secret/web-environment removed" in shop.said
 
 
@@ -113,11 +112,11 @@ async def test_the_job_of_a_scheduled_task_is_not_taken_for_its_service(shop: Sh
 
 
 async def test_an_attached_up_of_a_task_runs_it_each_time_and_leaves_its_dependency_running(shop: Shop) -> None:
-    await shop.apply("", "  init: {image: b, restart: 'no', depends_on: [db]}", up_options(services=["db"]))
+    await shop.apply("", "  init: {image: b, restart: 'no', depends_on: [db]}", ApplyOptions(services=["db"]))
     project, runs = load(LoadOptions([shop.folder], name="shop")), set()
     printer = ServicePrinter(timestamps=False, coloured=False, prefix=False)
     for named in (["init"], ["init"], []):
-        await Applier(shop.client, up_options(services=named), shop).apply(project, ConvertOptions())
+        await Applier(shop.client, ApplyOptions(services=named), shop).apply(project, ConvertOptions())
         job = await shop.complete("init")
         runs.add(job["metadata"]["uid"])
     assert len(runs) == 2
@@ -129,7 +128,7 @@ async def test_tasks_are_suspended_until_their_own_service_starts(shop: Shop) ->
     db, web = "x-kybern: {schedule: {dump: {at: '0 3 * * *', command: dump}}}", "  web: {image: b}"
     await shop.apply(db, web)
     await Lifecycle(shop.client, shop).stop(Scope(["db"]))
-    await shop.apply(db, web, up_options(services=["web"]))
+    await shop.apply(db, web, ApplyOptions(services=["web"]))
     assert spec(shop, "CronJob", "db-dump")["suspend"]
     await shop.apply(db, web)
     assert not spec(shop, "CronJob", "db-dump")["suspend"]
@@ -143,7 +142,7 @@ async def test_down_with_volumes_spares_what_docker_spares(
     rest = "  tool: {image: c, volumes: ['dumps:/a', /b]%s}\n"
     rest += "volumes: {own: , dumps: , bound: {driver_opts: {type: none, o: bind, device: ./bound}}}"
     monkeypatch.setattr("kybern.admin.compose.execute.claim_import.fill", AsyncMock(return_value=[]))
-    options = up_options(services=["tool"], idle=["tool"])
+    options = ApplyOptions(services=["tool"], idle=["tool"])
     await shop.apply(db, rest % "", options)
     await shop.apply(db, rest % ", profiles: [tools]", https=HttpsChoices((Site("db", "shop.example"),)))
     lifecycle = Lifecycle(shop.client, shop)
@@ -175,26 +174,6 @@ async def test_down_with_volumes_spares_those_of_the_services_that_it_takes_alon
     assert "web has no container, so its volume uploads stays" in shop.said
 
 
-async def test_the_earlier_delete_removes_the_namespace_and_needs_no_right_to_pods(
-    shop: Shop, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await shop.apply(
-        "expose: [80]", WEB % 1, up_options(like_up=False), https=HttpsChoices((Site("db", "shop.example"),))
-    )
-    listed = ProjectClient.all
-
-    async def without_pods(client: ProjectClient, kind: str, labels: str = "") -> Any:
-        if kind == "Pod":
-            raise forbidden("pods", "", "", "no")
-        return await listed(client, kind, labels)
-
-    with monkeypatch.context() as patched:
-        patched.setattr(ProjectClient, "all", without_pods)
-        await shop.delete(volumes=False, like_down=False)
-    assert "are forgotten" in shop.said
-    assert not shop.has(RESOURCES["Namespace"], "shop")
-
-
 async def test_stop_ends_a_running_task_and_down_the_commands_of_a_service(shop: Shop) -> None:
     db = "volumes: ['own:/a'], x-kybern: {schedule: {dump: {at: '0 3 * * *', command: dump}}}"
     await shop.apply(db, "  other: {image: c}\nvolumes: {own: }")
@@ -219,13 +198,13 @@ async def test_stop_ends_a_running_task_and_down_the_commands_of_a_service(shop:
 async def test_up_of_one_service_leaves_the_password_of_anothers_share(shop: Shop) -> None:
     rest = "  web: {image: b}\nvolumes: {v: {driver_opts: {type: cifs, device: //nas/v, o: 'user=u,password=%s'}}}"
     await shop.apply("volumes: ['v:/v']", rest % "old")
-    await shop.apply("volumes: ['v:/v']", rest % "new", up_options(services=["web"]))
+    await shop.apply("volumes: ['v:/v']", rest % "new", ApplyOptions(services=["web"]))
     assert shop.read(RESOURCES["Secret"], "smb-v-shop")["data"]["password"] == "b2xk"
 
 
-async def test_the_older_command_too_keeps_a_service_whose_profile_is_not_named(shop):
-    await shop.apply("", "  web: {image: b}", up_options(like_up=False))
-    await shop.apply("", "  web: {image: b, profiles: [x]}", up_options(like_up=False, prune=True))
+async def test_removing_orphans_keeps_a_service_whose_profile_is_not_named(shop):
+    await shop.apply("", "  web: {image: b}", ApplyOptions())
+    await shop.apply("", "  web: {image: b, profiles: [x]}", ApplyOptions(prune=True))
     assert shop.has(RESOURCES["Deployment"], "web")
 
 

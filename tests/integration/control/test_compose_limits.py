@@ -9,13 +9,13 @@ from kybern.admin import retrying
 from kybern.admin.compose.cluster.lock import read_journal
 from kybern.admin.compose.cluster.objects import RESOURCES
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import Applier
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.api import errors
 from kybern.api.records.compose import deploys
 from kybern.api.resources import CONFIG_MAPS, DEPLOYMENTS, NAMESPACES
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Put, StoreFullError
-from tests.integration.control.compose_shop import open_shop, up_options
+from tests.integration.control.compose_shop import open_shop
 
 
 @pytest.fixture
@@ -83,7 +83,7 @@ async def test_the_copy_in_another_namespace_goes_back_alone(shop):
         await copy.apply({**document, "metadata": metadata}, force=False)
     original_journal = shop.read(CONFIG_MAPS, deploys.name_for("shop"))
     original_spec = shop.read(DEPLOYMENTS, "db")["spec"]
-    await Applier(copy, up_options(to=1), shop).roll_back()
+    await Applier(copy, ApplyOptions(to=1), shop).roll_back()
     assert (await copy.find(("Deployment", "db")))["spec"]["template"]["spec"]["containers"][0]["args"] == ["a"]
     assert len((await read_journal(copy))[0].deploys) == 4
     assert shop.read(CONFIG_MAPS, deploys.name_for("shop")) == original_journal
@@ -93,8 +93,8 @@ async def test_the_copy_in_another_namespace_goes_back_alone(shop):
 async def test_a_numbered_rollback_across_a_rename_finds_the_data(shop):
     await shop.apply("volumes: [/data]")
     before = shop.claims()
-    await shop.apply("volumes: [/data]", "", up_options(renames={"db": "store"}), name="store")
+    await shop.apply("volumes: [/data]", "", ApplyOptions(renames={"db": "store"}), name="store")
     await shop.apply("volumes: [/data], command: new", name="store")
-    await Applier(shop.client, up_options(to=1), shop).roll_back()
+    await Applier(shop.client, ApplyOptions(to=1), shop).roll_back()
     assert shop.claims() == before
     assert not shop.has(RESOURCES["StatefulSet"], "store")

@@ -13,9 +13,9 @@ from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.observe.checkout import repository_name
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import Applier
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 
 WARNING = "shop was last deployed from"
 
@@ -37,7 +37,7 @@ def checkout(shop: Shop, parent: str, image: str, remote: str = "") -> Path:
 
 async def up(shop: Shop, folder: Path, name: str = "") -> str:
     shop.said = ""
-    await Applier(shop.client, up_options(), shop).apply(load(LoadOptions([folder], name=name)), ConvertOptions())
+    await Applier(shop.client, ApplyOptions(), shop).apply(load(LoadOptions([folder], name=name)), ConvertOptions())
     return shop.said
 
 

@@ -1,4 +1,4 @@
-"""What `kybern apply --compose` and `kybern delete --compose` change and delete, on a real API server."""
+"""What `kybern compose up` and `down` change and delete, on a real API server."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ import pytest
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.rollout import Rollout
 from kybern.admin.compose.execute.objects import Apply
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 
 CLAIMS = PERSISTENT_VOLUME_CLAIMS
 CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
@@ -33,14 +34,13 @@ async def test_apply_right_after_delete_waits_until_the_project_is_gone(shop: Sh
     await shop.world.client.patch(CLAIMS, "data", {"metadata": {"finalizers": ["example.org/slow"]}}, "shop")
     await shop.delete()
     with pytest.raises(UserError, match="is still being removed"):
-        await shop.apply("scale: 1", options=up_options(timeout=0))
+        await shop.apply("scale: 1", options=ApplyOptions(timeout=0))
     await shop.world.client.patch(CLAIMS, "data", {"metadata": {"finalizers": None}}, "shop")
     await shop.apply("volumes: ['data:/data']", "volumes: {data: }")
     assert shop.has(CLAIMS, "data")
 
 
-@pytest.mark.parametrize("like_down", [True, False])
-async def test_delete_keeps_what_apply_did_not_create(shop: Shop, *, like_down: bool) -> None:
+async def test_delete_keeps_what_apply_did_not_create(shop: Shop) -> None:
     await shop.apply("ports: ['81:80']")
     await shop.world.client.create(CLAIMS, {"metadata": {"name": "data"}, "spec": CLAIM}, "shop")
     copy = {"metadata": {"name": "backup", "labels": {naming.PROJECT: "shop"}}, "spec": CLAIM}
@@ -52,21 +52,20 @@ async def test_delete_keeps_what_apply_did_not_create(shop: Shop, *, like_down: 
     # Without --prune: the old workload would run beside the new one, and the port would stay open.
     assert not shop.has(resources.DEPLOYMENTS, "db")
     assert not shop.has(resources.SERVICES, "db-published")
-    await shop.delete(like_down=like_down)
+    await shop.delete()
     assert not shop.has(STATEFUL_SETS, "db")
     assert [shop.has(CLAIMS, "data"), shop.has(CLAIMS, "backup"), shop.has(resources.NAMESPACES, "shop")] == [True] * 3
 
 
 @pytest.mark.parametrize("existing", [False, True])
-@pytest.mark.parametrize("like_down", [True, False])
-async def test_namespace_is_deleted_only_if_apply_created_it(shop: Shop, existing: bool, *, like_down: bool) -> None:
+async def test_namespace_is_deleted_only_if_apply_created_it(shop: Shop, existing: bool) -> None:
     if existing:
         await shop.world.client.create(resources.NAMESPACES, {"metadata": {"name": "shop"}})
     await shop.apply("ports: ['81:80'], volumes: ['data:/data']", "volumes: {data: }")
     with pytest.raises(UserError, match="nothing was changed"):
         await shop.apply("volumes: ['data:/data'], dns_search: ['not a domain']", "volumes: {data: }")
     assert shop.has(STATEFUL_SETS, "db")
-    await shop.delete(like_down=like_down)
+    await shop.delete()
     assert shop.has(resources.NAMESPACES, "shop") == existing
 
 
@@ -79,7 +78,7 @@ async def test_service_stays_with_its_host_folders(shop: Shop) -> None:
     await shop.delete(volumes=False)
     with pytest.raises(UserError, match="has its data in n1:/srv/db"):
         await shop.apply("volumes: ['/srv/db:/data']", folders_on="n2")
-    await shop.apply("volumes: ['/srv/db:/data']", options=up_options(all_notes=True))
+    await shop.apply("volumes: ['/srv/db:/data']", options=ApplyOptions(all_notes=True))
     assert "n1:/srv/db is not backed up" in shop.said
 
 
@@ -122,7 +121,7 @@ async def test_dry_run_shows_the_difference_and_rollback_undoes_it(shop: Shop) -
     async def apply(version: str, rest: str = "", **options) -> None:
         (shop.folder / "app.conf").write_text(version)
         service = f"volumes: ['./app.conf:/conf:ro'], environment: {{V: {version}, PASSWORD: secret-{version}}}"
-        await shop.apply(service, rest, up_options(**options))
+        await shop.apply(service, rest, ApplyOptions(**options))
 
     def applied() -> tuple[object, ...]:
         secret = shop.read(resources.SECRETS, "db-environment")

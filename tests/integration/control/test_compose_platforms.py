@@ -12,6 +12,7 @@ import pytest
 
 from kybern.admin.compose.images import cluster_images, docker_builds, docker_images
 from kybern.admin.compose.images.docker_images import LocalImage
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api import resources
 from kybern.api.errors import forbidden
 from kybern.api.kinds.apps import STATEFUL_SETS
@@ -19,7 +20,7 @@ from kybern.api.wellknown import LABEL_ARCH
 from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
 from kybern.images.manifests import ListedImage
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 
 ONE, TWO = (f"sha256:{digit * 64}" for digit in "12")
 
@@ -74,7 +75,7 @@ async def test_a_registrys_image_for_another_processor_stops_the_apply(
 @pytest.mark.parametrize(("emulated", "force"), [(["arm64"], False), ([], True)])
 async def test_an_emulator_or_force_lets_a_foreign_image_pass(shop: Shop, emulated: list[str], force: bool) -> None:
     nodes_report(shop, "linux/arm64", emulated=emulated)
-    await shop.apply("", options=up_options(force=force))
+    await shop.apply("", options=ApplyOptions(force=force))
     assert ("its nodes are amd64" in shop.said) is force
     # An image that runs already is not checked again.
     await shop.apply("")
@@ -164,7 +165,7 @@ async def test_a_move_asks_a_node_when_the_registry_refuses_this_computer(
 
 async def test_a_platform_that_no_node_has_stops_the_apply_at_once(shop: Shop) -> None:
     with pytest.raises(UserError, match="it asks for arm64, and the nodes are amd64"):
-        await shop.apply("platform: linux/arm64", options=up_options(timeout=5))
+        await shop.apply("platform: linux/arm64", options=ApplyOptions(timeout=5))
     assert not shop.has(resources.NAMESPACES, "shop")
 
 

@@ -10,7 +10,7 @@ from kybern.api.kinds.networking import INGRESSES
 from kybern.api.records.ingress.ingress_annotations import NGINX, RATE_LIMIT
 from kybern.api.resources import NETWORK_POLICIES, SERVICES
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import open_shop, up_options
+from tests.integration.control.compose_shop import open_shop
 
 ADDED = {
     f"{NGINX}auth-type": "basic",
@@ -22,7 +22,7 @@ TLS = [{"hosts": ["*.shop.test"], "secretName": "bought"}]
 
 
 async def up(shop, sites, port=80):
-    await shop.apply(f"expose: [{port}], x-kybern: {{https: [{sites}]}}", options=ApplyOptions(like_up=True))
+    await shop.apply(f"expose: [{port}], x-kybern: {{https: [{sites}]}}", options=ApplyOptions())
 
 
 def is_protected(ingress):
@@ -100,7 +100,7 @@ async def test_a_restricted_port_is_never_open(tmp_path, monkeypatch):
         await shop.apply(f"{DATA[0]}, command: other", DATA[1])
         await shop.roll_back()
         assert await ports_of(shop) == {"db-published": True}
-        await shop.apply(*DATA, up_options(renames={"db": "postgres"}), name="postgres")
+        await shop.apply(*DATA, ApplyOptions(renames={"db": "postgres"}), name="postgres")
         assert await ports_of(shop) == {"postgres-published": True}
         await shop.roll_back()
         assert await ports_of(shop) == {"db-published": True}
@@ -147,10 +147,10 @@ async def test_a_policy_made_by_hand_holds_for_a_services_new_name(tmp_path, mon
         if is_down:
             await Lifecycle(shop.client, shop).down(Scope(), volumes=False, orphans=False)
         with pytest.raises(UserError, match="its `NotIn` lacks postgres"):
-            await shop.apply(service, DATA[1], up_options(**options), name="postgres")
+            await shop.apply(service, DATA[1], ApplyOptions(**options), name="postgres")
         specs["not"] = only("web", among("NotIn", "db", "postgres"))
         await shop.world.client.patch(NETWORK_POLICIES, "not", {"spec": specs["not"]}, "shop")
-        await shop.apply(service, DATA[1], up_options(**options), name="postgres")
+        await shop.apply(service, DATA[1], ApplyOptions(**options), name="postgres")
         copies = {"db-postgres": only("postgres", {}), "cache-postgres": only("cache", among("In", "db", "postgres"))}
         assert await by_hand() == specs | copies
         await shop.apply(service, DATA[1], name="postgres")

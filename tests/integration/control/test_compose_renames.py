@@ -13,11 +13,12 @@ from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
 from kybern.admin.compose.convert.storage import local_docker
 from kybern.admin.compose.execute import claim_import
 from kybern.admin.compose.observe import claim_sources
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.document import Document
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 from tests.waiting import eventually_async
 
 PROJECT = ("volumes: ['data:/data'], expose: [80]", "volumes: {data: }")
@@ -41,7 +42,7 @@ async def test_a_renamed_service_starts_when_the_old_one_is_gone(shop: Shop, mon
     monkeypatch.setattr(ProjectClient, "apply", watched)
     with pytest.raises(UserError, match=r"(?s)nothing was changed.*--rename db=database"):
         await shop.apply(*PROJECT, name="database")
-    await shop.apply(*PROJECT, up_options(renames={"db": "database"}), name="database")
+    await shop.apply(*PROJECT, ApplyOptions(renames={"db": "database"}), name="database")
     assert "No longer in the file" not in shop.said
     (ingress,) = shop.world.client.all(resources.INGRESSES)
     assert ingress["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["name"].startswith("database")
@@ -65,6 +66,6 @@ async def test_what_was_copied_is_remembered_without_the_namespace(shop: Shop, m
     await eventually_async(lambda: not shop.read(resources.NAMESPACES, "shop"), "the namespace is gone")
     with pytest.raises(UserError, match="shop_data still has older files"):
         await shop.apply(*service)
-    await shop.apply(*service, up_options(with_data=False))
+    await shop.apply(*service, ApplyOptions(with_data=False))
     records = [each for each in shop.world.client.all(resources.CONFIG_MAPS) if "mounts.json" in each.get("data", ())]
     assert [each["metadata"]["namespace"] for each in records] == ["shop"]

@@ -11,12 +11,13 @@ import pytest
 from kybern.admin.compose.cluster import rollout
 from kybern.admin.compose.verbs import exec_command, ps_command
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api.errors import StatusError
 from kybern.api.resources import DEPLOYMENTS
 from kybern.client.interface import PatchType
 from kybern.errors import UserError
 from kybern.explain.model import MAX_NAMES
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 
 CHECKED = "healthcheck: {test: [CMD, 'true']}"
 POD = "/spec/template/spec"
@@ -65,7 +66,7 @@ def others(number: int, fields: str = "") -> str:
 async def test_round_trips_do_not_grow_with_the_services(shop: Shop, services: int) -> None:
     db = f"{CHECKED}, volumes: ['db:/db'], ports: ['8080:80'], mem_limit: 64m"
     rest = others(services - 1, "depends_on: {db: {condition: service_healthy}}") + "volumes: {db: }"
-    first = await cost_of(shop, shop.apply(db, rest, up_options(wait=True)))
+    first = await cost_of(shop, shop.apply(db, rest, ApplyOptions(wait=True)))
     assert len({each.split()[0] for each in first.requests if "PATCH" in each and "/web" in each}) <= 12
 
     unchanged = await cost_of(shop, shop.apply(db, rest))
@@ -85,7 +86,7 @@ async def test_round_trips_do_not_grow_with_the_services(shop: Shop, services: i
 
 @pytest.mark.parametrize("services", [1, 6])
 async def test_a_restart_changes_independent_services_side_by_side(shop: Shop, services: int) -> None:
-    await shop.apply("", others(services - 1).replace("scale: 0", "scale: 1"), up_options(wait=True))
+    await shop.apply("", others(services - 1).replace("scale: 0", "scale: 1"), ApplyOptions(wait=True))
     owners = shop.read(DEPLOYMENTS, "db")["metadata"]["managedFields"]
 
     restart = await cost_of(shop, Lifecycle(shop.client, shop).restart(Scope(())))
@@ -134,7 +135,7 @@ async def test_an_unchanged_up_still_waits_for_a_dependency_that_is_not_healthy(
     rest = others(3, "depends_on: {db: {condition: service_healthy}}")
     await shop.apply(CHECKED, rest)
     monkeypatch.setattr("kybern.admin.compose.plan.objects.pending", lambda *_, **__: "is not healthy")
-    await shop.apply(CHECKED, rest, up_options(dry_run=True))
+    await shop.apply(CHECKED, rest, ApplyOptions(dry_run=True))
     assert shop.said.count("db would have to be healthy") == 1
 
 

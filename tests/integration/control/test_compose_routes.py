@@ -7,11 +7,11 @@ import pytest
 
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.convert.https.ingresses import routes_in
-from kybern.admin.compose.verbs.up import Applier
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.api.resources import DEPLOYMENTS, ENDPOINT_SLICES, INGRESSES, PODS
 from kybern.errors import UserError
 from master.controllers.network.endpoints import pod_endpoints
-from tests.integration.control.compose_shop import open_shop, up_options
+from tests.integration.control.compose_shop import open_shop
 from tests.waiting import eventually_async
 
 SITE = json.dumps({"https": "a.test"})
@@ -74,7 +74,7 @@ async def test_old_pods_serve_while_releases_on_other_ports_do_not_start(tmp_pat
 async def test_an_unchanged_up_after_a_new_port_changes_nothing(tmp_path, monkeypatch):
     async with serving_shop(tmp_path, monkeypatch) as shop:
         await shop.apply(f"expose: [3000], x-kybern: {SITE}", name="web")
-        await shop.apply(f"expose: [3000], x-kybern: {SITE}", options=up_options(dry_run=True), name="web")
+        await shop.apply(f"expose: [3000], x-kybern: {SITE}", options=ApplyOptions(dry_run=True), name="web")
         assert "Nothing would change." in shop.said
 
 
@@ -90,7 +90,7 @@ async def test_a_host_passes_to_a_new_service_once_that_is_ready(tmp_path, monke
         front = f"  front: {{image: b, expose: [80], x-kybern: {SITE}}}"
         shop.world.agents.start = 3600
         with pytest.raises(UserError, match="stops before its site changes"):
-            await shop.apply("expose: [8080]", front, up_options(timeout=0.5), name="web")
+            await shop.apply("expose: [8080]", front, ApplyOptions(timeout=0.5), name="web")
         assert backends(shop) == [("web", 8080)]
         assert is_served(shop)
 
@@ -102,7 +102,7 @@ async def test_a_host_passes_to_a_new_service_once_that_is_ready(tmp_path, monke
 async def test_a_renamed_service_serves_until_its_successor_is_ready(tmp_path, monkeypatch):
     async with serving_shop(tmp_path, monkeypatch) as shop:
         outages = note_outages(shop, monkeypatch)
-        await shop.apply(f"expose: [8080], x-kybern: {SITE}", options=up_options(prune=True), name="app")
+        await shop.apply(f"expose: [8080], x-kybern: {SITE}", options=ApplyOptions(prune=True), name="app")
         assert outages == []
         assert backends(shop) == [("app", 8080)]
         assert not shop.has(DEPLOYMENTS, "web")
@@ -112,7 +112,7 @@ async def test_a_service_that_must_end_before_its_successor_starts_gets_a_warnin
     service = f"expose: [8080], network_mode: host, x-kybern: {SITE}"
     async with open_shop(tmp_path, monkeypatch) as shop:
         await shop.apply(service, name="web")
-        await shop.apply(service, options=up_options(prune=True), name="app")
+        await shop.apply(service, options=ApplyOptions(prune=True), name="app")
         assert "requests to a.test fail from when web stops until app has taken over" in shop.said
 
 
@@ -141,7 +141,7 @@ async def test_a_rollback_that_changes_nothing_says_so(tmp_path, monkeypatch):
         await shop.apply("expose: [5432], command: [newer]")
         await shop.roll_back()
         assert "Nothing is rolled back" not in shop.said
-        await Applier(shop.client, up_options(to=1), shop).roll_back()
+        await Applier(shop.client, ApplyOptions(to=1), shop).roll_back()
         assert "Nothing is rolled back" in shop.said
 
 
@@ -168,5 +168,5 @@ async def test_a_host_does_not_reach_the_old_pods_on_the_port_of_another_host(tm
         await shop.apply(service(8080), name="web")
         shop.world.agents.start = 3600
         with pytest.raises(UserError, match="stops before its site changes"):
-            await shop.apply(service(8081), options=up_options(timeout=0.5), name="web")
+            await shop.apply(service(8081), options=ApplyOptions(timeout=0.5), name="web")
         assert sorted(backends(shop)) == [("web", 8080), ("web", 8082)]

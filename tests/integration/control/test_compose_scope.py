@@ -11,11 +11,11 @@ from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.ownership import role_of
 from kybern.admin.compose.verbs import exit_code, run_command
-from kybern.admin.compose.verbs.up import Applier
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import DEPLOYMENTS, SECRETS
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import open_shop, up_options
+from tests.integration.control.compose_shop import open_shop
 
 RUN_WEB: dict[str, Any] = {"services": ["web"], "idle": ["web"]}
 RUN_TOOL: dict[str, Any] = {"services": ["tool"], "idle": ["tool"]}
@@ -51,7 +51,7 @@ def project_of(shop, edition, active=(), **web_keys):
 
 async def apply(shop, project, **options):
     shop.said = ""
-    return await Applier(shop.client, up_options(**options), shop).apply(project, ConvertOptions())
+    return await Applier(shop.client, ApplyOptions(**options), shop).apply(project, ConvertOptions())
 
 
 async def contents(shop):
@@ -88,7 +88,7 @@ async def test_the_site_of_a_service_that_has_never_run_leaves_a_running_site_al
     before = await contents(shop)
 
     (shop.folder / "users").write_text("eve:second-password")
-    await shop.apply(web, tool + secrets, up_options(**RUN_TOOL), "web")
+    await shop.apply(web, tool + secrets, ApplyOptions(**RUN_TOOL), "web")
 
     assert await contents(shop) == before
 
@@ -99,7 +99,7 @@ async def test_a_run_leaves_the_policy_of_a_network_alone(shop, rest):
     await shop.apply("ports: ['127.0.0.1:8080:80']", silent, name="web")
     before = await contents(shop)
 
-    await shop.apply("expose: [80]", rest, up_options(prune=True, **RUN_WEB), "web")
+    await shop.apply("expose: [80]", rest, ApplyOptions(prune=True, **RUN_WEB), "web")
 
     assert await contents(shop) == before
 
@@ -108,7 +108,7 @@ async def test_a_run_does_not_claim_to_open_what_it_leaves_alone(shop):
     await shop.apply("environment: {PASSWORD: a}", name="web")
 
     port = "ports: [{target: 80, published: 8080, mode: host}]"
-    await shop.apply(f"environment: {{PASSWORD: b}}, {port}", "", up_options(**RUN_WEB), "web")
+    await shop.apply(f"environment: {{PASSWORD: b}}, {port}", "", ApplyOptions(**RUN_WEB), "web")
 
     assert "open to" not in shop.said
 
@@ -173,7 +173,9 @@ async def test_the_service_whose_exit_code_is_awaited_runs_once_for_each_command
 
 
 async def test_awaiting_an_exit_code_leaves_a_setup_task_of_that_service_a_job(shop):
-    await shop.apply("restart: always", "  seed: {image: b, command: seed, depends_on: [db]}", up_options(dry_run=True))
+    await shop.apply(
+        "restart: always", "  seed: {image: b, command: seed, depends_on: [db]}", ApplyOptions(dry_run=True)
+    )
     project = exit_code.make_job(load(LoadOptions([shop.folder / "compose.yaml"], name="shop")), "db")
 
     converted = await apply(shop, project, dry_run=True)
@@ -190,4 +192,4 @@ async def test_run_publishes_a_service_that_is_down_only_on_request(shop, servic
 async def test_up_of_one_service_does_not_cut_the_others_off_from_it(shop):
     await shop.apply("expose: [5432]", "  web: {image: b}")
     with pytest.raises(UserError, match="cut web off from the services"):
-        await shop.apply("networks: [default, x]", "  web: {image: b}\nnetworks: {x: }", up_options(**UP_DB))
+        await shop.apply("networks: [default, x]", "  web: {image: b}\nnetworks: {x: }", ApplyOptions(**UP_DB))

@@ -17,7 +17,7 @@ from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.cli.util.compose_project import user_errors
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 
 BOOKS = "ports: ['127.0.0.1:81:80'], volumes: [b:/b]}\nvolumes: {b: {external: true, name: shop_books}}"
 NETWORK = "networks: {n: {external: true, name: back_end}}"
@@ -37,20 +37,17 @@ def test_a_volume_is_shared_within_a_namespace_and_split_only_on_request(
     async def main() -> None:
         async with open_shop(tmp_path, monkeypatch) as shop:
             with pytest.raises(UserError, match="is external and does not exist"):
-                await apply_blog(shop, BOOKS, up_options())
+                await apply_blog(shop, BOOKS, ApplyOptions())
             await shop.apply("ports: ['127.0.0.1:82:80'], volumes: [books:/b]", "volumes: {books: }")
             with pytest.raises(UserError, match=r"-n shop runs this project there.*--copy-again shop-books"):
-                await apply_blog(shop, BOOKS, up_options(like_up=False))
+                await apply_blog(shop, BOOKS, ApplyOptions())
             named = BOOKS.replace("external: true, ", "")
             with pytest.raises(UserError, match="-n shop runs this project there"):
-                await apply_blog(shop, named, up_options())
-            await apply_blog(shop, named, up_options(like_up=False, dry_run=True))
-            await apply_blog(
-                shop, BOOKS, up_options(like_up=False, dry_run=True, consent=Consent(copy_again=["shop-books"]))
-            )
+                await apply_blog(shop, named, ApplyOptions())
+            await apply_blog(shop, BOOKS, ApplyOptions(dry_run=True, consent=Consent(copy_again=["shop-books"])))
             assert "has a separate copy" in shop.said
             for _ in range(2):
-                blog = await apply_blog(shop, BOOKS, up_options(like_up=False), "shop")
+                blog = await apply_blog(shop, BOOKS, ApplyOptions(), "shop")
                 assert claims_of(blog.workloads[0].document) == {"books"}
             await shop.delete()
             assert shop.has(RESOURCES["PersistentVolumeClaim"], "books")
@@ -71,8 +68,7 @@ def test_a_namespace_with_users_of_its_own_joins_no_network_in_passing(
             await api.create(RESOURCES["Namespace"], {"metadata": {"name": "team"}})
             await api.create(RESOURCES["RoleBinding"], binding, "team")
             with pytest.raises(UserError, match=f"kubectl label namespace team {label}=true"):
-                await apply_blog(shop, f"networks: [n]}}\n{NETWORK}", up_options(), "team")
-            await apply_blog(shop, f"networks: [n]}}\n{NETWORK}", up_options(like_up=False), "team")
+                await apply_blog(shop, f"networks: [n]}}\n{NETWORK}", ApplyOptions(), "team")
             assert label.encode() not in await api.read(RESOURCES["Namespace"], "team")
 
     asyncio.run(main())

@@ -17,12 +17,13 @@ from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.convert.https.ingresses import place_of
 from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
 from kybern.admin.compose.execute.objects import Apply
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api.kinds.networking import NETWORK_POLICIES
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.records.ingress.ingress_order import is_guarded
 from kybern.api.resources import DEPLOYMENTS, INGRESSES, SECRETS, SERVICES
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import open_shop, up_options
+from tests.integration.control.compose_shop import open_shop
 
 PROTECTED = {"host": "a.test", "password": "users"}
 ADMIN = {**PROTECTED, "path": "/admin"}
@@ -32,7 +33,7 @@ async def up(shop, sites, name="web", more="expose: [80]", **options):
     (shop.folder / "users").write_text("ada:secret")
     rest = "  worker: {image: a}\nsecrets: {users: {file: users}, pair: {file: pair}}"
     service = f"{more}, x-kybern: {{https: {json.dumps(sites)}}}"
-    await shop.apply(service, rest, up_options(prune=True, **options), name)
+    await shop.apply(service, rest, ApplyOptions(prune=True, **options), name)
 
 
 def guarded(shop):
@@ -93,7 +94,7 @@ async def test_a_rollback_brings_back_the_site_that_an_interrupted_apply_has_rem
 async def test_a_dry_run_says_what_would_open(tmp_path, monkeypatch):
     async with open_shop(tmp_path, monkeypatch) as shop:
         await shop.apply("expose: [5432]")
-        await shop.apply("ports: ['5432:5432']", options=up_options(dry_run=True))
+        await shop.apply("ports: ['5432:5432']", options=ApplyOptions(dry_run=True))
         assert "db would be open to everybody on port 5432" in shop.said
 
 
@@ -219,7 +220,7 @@ async def test_a_rollback_brings_back_a_port_that_the_release_has_only_moved(tmp
 async def test_a_rollback_names_the_port_of_a_service_that_comes_back(tmp_path, monkeypatch):
     async with open_shop(tmp_path, monkeypatch) as shop:
         await shop.apply("expose: [5432]", "  adminer: {image: b, ports: ['8081:80']}")
-        await shop.apply("expose: [5432]", options=up_options(prune=True))
+        await shop.apply("expose: [5432]", options=ApplyOptions(prune=True))
         await shop.roll_back()
         assert "adminer is now open to everybody on port 8081" in shop.said
 

@@ -3,7 +3,6 @@
 from functools import partial
 from unittest.mock import AsyncMock
 
-from kybern.admin.compose.cluster.status import project_status
 from kybern.admin.compose.observe import exposure
 from kybern.api.errors import forbidden
 from kybern.api.resources import CONFIG_MAPS, NODES, SERVICES
@@ -26,7 +25,7 @@ async def test_a_port_that_cannot_be_checked_gets_a_note_and_ps_marks_it(tmp_pat
         assert "may not see whether another project has a.test" in shop.said
 
         async def is_marked():
-            (status,) = await project_status(shop.client, ())
+            (status,) = await shop.status()
             return status.ports == ["22:22 (not served)", "8000:80"]
 
         await eventually_async(is_marked, "ps marks the port of ssh")
@@ -34,7 +33,7 @@ async def test_a_port_that_cannot_be_checked_gets_a_note_and_ps_marks_it(tmp_pat
 
 async def test_up_and_ps_name_a_clouds_load_balancer(tmp_path, monkeypatch):
     async def ports():
-        (status,) = await project_status(shop.client, ())
+        (status,) = await shop.status()
         return status.ports
 
     # The rig's masters do not follow the stored settings, and would give the Service the nodes' addresses.

@@ -26,10 +26,10 @@ from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.cli.main import run
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 
 ONE, TWO = (f"sha256:{digit * 64}" for digit in "12")
-UP, OLDER = up_options(), up_options(like_up=False)
+UP = ApplyOptions()
 
 
 @pytest.fixture
@@ -56,21 +56,20 @@ async def pull(shop: Shop) -> None:
     await Applier(shop.client, UP, shop).pull(project, ConvertOptions())
 
 
-@pytest.mark.parametrize("options", [UP, OLDER], ids=["up", "apply"])
-async def test_a_tag_is_pinned_until_it_is_pulled_and_a_rollback_stays(shop: Shop, options: ApplyOptions) -> None:
+async def test_a_tag_is_pinned_until_it_is_pulled_and_a_rollback_stays(shop: Shop) -> None:
     tag_means(shop, ONE)
     await shop.apply("", options=UP)
     # The tag moves. An edit keeps the pinned digest, and `pull` alone changes no service.
     tag_means(shop, TWO)
-    await shop.apply("command: new", options=options)
+    await shop.apply("command: new", options=UP)
     await pull(shop)
     assert image(shop) == f"a@{ONE}"
     # The next deploy uses what was pulled.
-    await shop.apply("command: new", options=options)
+    await shop.apply("command: new", options=UP)
     assert image(shop) == f"a@{TWO}"
     # A rollback brings the old pin back too, so deploying the same file does not undo it.
     await shop.roll_back()
-    await shop.apply("command: new", options=options)
+    await shop.apply("command: new", options=UP)
     assert image(shop) == f"a@{ONE}"
     assert "deployment/db unchanged" in shop.said
 
@@ -101,17 +100,6 @@ async def test_a_pulled_image_takes_the_place_of_a_build_until_the_next_one(
     assert await image_after("pull") == built
 
 
-async def test_only_up_gives_a_service_its_first_pin(shop: Shop) -> None:
-    tag_means(shop, ONE)
-    await shop.apply("", options=OLDER)
-    assert image(shop) == "a"
-    await shop.apply("pull_policy: always", options=OLDER)
-    assert image(shop) == "a"
-    tag_means(shop, TWO)
-    await shop.apply("pull_policy: always", options=UP)
-    assert image(shop) == f"a@{TWO}"
-
-
 async def test_a_pin_needs_no_registry_and_an_older_one_keeps_its_pods(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -135,19 +123,17 @@ async def test_a_pin_needs_no_registry_and_an_older_one_keeps_its_pods(
 
 
 async def test_a_service_without_a_pin_goes_back_to_the_image_that_it_ran(shop: Shop) -> None:
-    await shop.apply("", options=up_options(like_up=False, wait=True))
-    # The older command pins nothing, so only the pod's status says which digest runs.
+    await shop.apply("", options=ApplyOptions(wait=True))
+    # The node has named no digest, so only the pod's status says which one runs.
     (pod,) = await shop.client.labelled("Pod")
     statuses = [{**pod["status"]["containerStatuses"][0], "imageID": f"docker.io/library/a@{ONE}"}]
     patch = {"status": {"containerStatuses": statuses}}
     await shop.world.client.patch(resources.PODS, pod["metadata"]["name"], patch, "shop", subresource="status")
     tag_means(shop, ONE)
     await pull(shop)
-    await shop.apply("profiles: []", options=OLDER)
-    assert image(shop) == "a"
     tag_means(shop, TWO)
     await pull(shop)
-    await shop.apply("", options=OLDER)
+    await shop.apply("", options=UP)
     await shop.roll_back()
     assert image(shop) == f"a@{ONE}"
 
@@ -173,7 +159,7 @@ async def test_other_rules_touch_only_a_service_that_has_changed(shop: Shop, mon
         assert "deployment/db changed" in shop.said
     # --force-recreate converts an unchanged service by the present rules.
     monkeypatch.delitem(sysctls.DOCKER_SYSCTLS, "net.ipv4.tcp_syncookies")
-    await shop.apply(service, web % "new2", up_options(services=["db"], recreate=Recreate.ALWAYS))
+    await shop.apply(service, web % "new2", ApplyOptions(services=["db"], recreate=Recreate.ALWAYS))
     assert "syncookies" not in str(shop.read(resources.DEPLOYMENTS, "db"))
 
     # A project that needs newer rules is refused.
@@ -208,14 +194,11 @@ async def test_a_failed_update_goes_back_unless_its_image_has_run_on_a_volume(
     await shop.world.client.patch(PERSISTENT_VOLUME_CLAIMS, "db", bound, "shop")
     tag_means(shop, TWO)
     with pytest.raises(UserError, match="db is not healthy"):
-        await shop.apply(*service, up_options(pull="always", backup=False))
+        await shop.apply(*service, ApplyOptions(pull="always", backup=False))
     assert image(shop) == f"a@{TWO if has_run else ONE}"
 
 
-@pytest.mark.parametrize("options", [UP, OLDER], ids=["up", "apply"])
-async def test_a_move_keeps_the_image_of_dockers_container(
-    shop: Shop, options: ApplyOptions, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_move_keeps_the_image_of_dockers_container(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     async def fill(*_arguments: object) -> list[str]:
         return []
 
@@ -227,7 +210,7 @@ async def test_a_move_keeps_the_image_of_dockers_container(
     monkeypatch.setattr("kybern.admin.compose.execute.claim_import.fill", fill)
     (shop.folder / "data").mkdir()
     (shop.folder / "data" / "rows").write_text("1")
-    await shop.apply("volumes: ['./data:/data']", options=options)
+    await shop.apply("volumes: ['./data:/data']")
     assert image(shop) == f"a@{ONE}"
 
 
@@ -253,7 +236,7 @@ async def test_an_apply_that_the_inspection_refuses_names_no_image(shop: Shop, m
     with pytest.raises(UserError, match="only the running container has the data in /uploads"):
         await shop.apply("build: .", build=True)
     assert not named
-    await shop.apply("build: .", options=up_options(force=True), build=True)
+    await shop.apply("build: .", options=ApplyOptions(force=True), build=True)
     assert named == [True]
     assert image(shop) == f"localhost/shop/db:latest@{ONE}"
 

@@ -12,15 +12,13 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.helpers.pods.tolerations import FAILOVER_CONDITION, NOT_READY, UNREACHABLE
-from kybern.client.controller import ControllerContext
-from kybern.client.informer import Informers
 from kybern.clock import run_virtual
 from kybern.config.models import Cluster
 from kybern.document import Document
 from master.admission.attributes import AdmissionRequest
 from master.admission.plugins.default_tolerations import DefaultTolerationSeconds
 from master.controllers.nodes import power_off
-from master.controllers.nodes.legacy_tolerations import rewrite_at_start
+from master.migrations import tolerations
 from tests.integration.control.power_off import HOOKED, Switch
 from tests.integration.control.served import ServedWorld, serving
 from tests.integration.control.workloads import CLAIMS, JOBS, SETS, create, kind, template
@@ -238,14 +236,10 @@ def earlier_admission() -> Iterator[None]:
         yield
 
 
-@pytest.mark.parametrize("leads", [True, False])
-def test_legacy_default_tolerations_are_lengthened_and_explicit_ones_kept(leads: bool) -> None:
+def test_old_default_tolerations_are_lengthened_and_explicit_ones_kept() -> None:
     async def main() -> None:
         async with cluster() as world:
-            with earlier_admission(), pytest.MonkeyPatch.context() as patch:
-                patch.setattr(
-                    "master.controllers.nodes.legacy_tolerations.may_have_legacy_tolerations", lambda _: False
-                )
+            with earlier_admission():
                 async with world.reign("old"):
                     both = [toleration(NOT_READY, 60), toleration(UNREACHABLE, 0)]
                     await create(world, SETS, "default", template=template())
@@ -253,11 +247,7 @@ def test_legacy_default_tolerations_are_lengthened_and_explicit_ones_kept(leads:
                     await bare(world)
                     await bare(world, "hasty", tolerations=both[1:])
                     await world.until(lambda: len(world.ready()) == 4)
-            if leads:
-                async with world.reign("new"):
-                    await asyncio.sleep(10)
-            else:
-                await rewrite_at_start(ControllerContext(world.client, Informers(world.client), clock=world.clock))
+            await tolerations.migrate({}, world.client)
             assert {p["metadata"]["name"]: seconds_of(p) for p in world.ready()} == {
                 "default-0": [300, 300], "explicit-0": [60, 0], "bare": [300, 300], "hasty": [0, 300],
             }  # fmt: skip

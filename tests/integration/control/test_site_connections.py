@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from kybern.api import resources
 from kybern.api.types.ingresses import OWN_CONTROLLER, SERVING
-from kybern.connections import OLDER_AGENT, Attempt, Evidence
+from kybern.connections import NO_ANSWER, Attempt, Evidence
 from kybern.linux import ETIMEDOUT
 from kybern.sites import Counts
 from tests.integration.control.findings import Checked, checked
@@ -69,5 +69,5 @@ async def test_a_good_answer_is_kept_until_a_policy_changes():
 
 @virtual
 async def test_a_node_that_cannot_tell_is_reported():
-    async with site(replace(GOOD, silent={"n2": OLDER_AGENT}), policy=True) as (_, visitors):
+    async with site(replace(GOOD, silent={"n2": NO_ANSWER}), policy=True) as (_, visitors):
         assert "ConnectionsUnchecked ingress/web" in await visitors.come(15)

@@ -15,7 +15,6 @@ from kybern.api.errors import StatusError
 from kybern.api.records.nodes import node_claims, node_leases
 from kybern.api.types import Lease, decode
 from kybern.client import kinds
-from kybern.client.heartbeats import HeartbeatSender
 from kybern.client.informer import Informer
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import SystemClock
@@ -34,7 +33,7 @@ from node.health.masters import MasterCheck
 from tests.integration.apiserver.api import read
 from tests.integration.apiserver.certificates import Certificates, free_address
 from tests.integration.apiserver.conftest import api_server
-from tests.integration.apiserver.grpc_servers import connected, serving
+from tests.integration.apiserver.grpc_servers import serving
 from tests.waiting import eventually_async
 
 CLUSTER = Cluster(node_lease_interval=0.5)
@@ -377,14 +376,3 @@ async def test_an_older_master_serves_the_node_until_it_is_upgraded(scene, monke
 
     await eventually_async(closed, "the plain connections close")
     assert not client.failover.uncounted.is_set()
-
-
-async def test_the_released_heartbeat_client_finds_the_master_that_counts(scene):
-    deaf, counting = await scene.master(), await scene.master()
-    deaf.counts = False
-    async with connected([deaf.address, counting.address], scene.tls()) as client:
-        sender = HeartbeatSender(client.heartbeat_streams, 60)
-        await eventually_async(sender.send, "an accepted heartbeat")
-        assert sender.lease_interval > 0
-        counting.counts = False
-        assert not await sender.send()

@@ -69,11 +69,11 @@ secrets: {token: {file: token}}
 FILES = {"db.env": "LANG=C\n", "db.conf": "port=1\n", "token": "t", "site/index.html": "hello", "compose.yaml": FILE}
 
 
-async def up(shop: Shop, *, like_up: bool = True) -> None:
+async def up(shop: Shop) -> None:
     shop.said = ""
     with user_errors():
         project = load(LoadOptions([shop.folder / "compose.yaml"]))
-        await Applier(shop.client, ApplyOptions(like_up=like_up), shop).apply(project, ConvertOptions())
+        await Applier(shop.client, ApplyOptions(), shop).apply(project, ConvertOptions())
 
 
 async def what_runs(shop: Shop) -> dict[str, object]:
@@ -84,17 +84,14 @@ async def what_runs(shop: Shop) -> dict[str, object]:
 
 # 6c783d3c is no release. It has the rules from just before the project began to record them.
 @pytest.mark.parametrize(
-    ("commit", "verb", "like_up"),
+    ("commit", "verb"),
     [
-        *((commit, OLDER, True) for commit in ("603144f2", "fe3da8da", "6c783d3c", "a597210c")),
-        ("392f42b6", OLDER, False),
-        ("392f42b6", UP, True),
-        ("526db4c8", UP, True),
-        ("1821643e", UP, True),
+        *((commit, OLDER) for commit in ("603144f2", "fe3da8da", "6c783d3c", "a597210c", "392f42b6", "1821643e")),
+        *((commit, UP) for commit in ("392f42b6", "526db4c8", "1821643e")),
     ],
 )
 async def test_an_unchanged_project_stays_as_it_runs(
-    commit: str, verb: str, like_up: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    commit: str, verb: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     release = client_of(commit, tmp_path)
     (tmp_path / "site").mkdir()
@@ -108,18 +105,18 @@ async def test_an_unchanged_project_stays_as_it_runs(
         before = await what_runs(shop)
         assert len(before) == 9
         for _ in range(2):
-            await up(shop, like_up=like_up)
+            await up(shop)
             assert await what_runs(shop) == before, shop.said
             assert "started again" not in shop.said
             # An entry of its own would push the release's way back out of the history.
             assert (await read_state(shop.client)).history.previous.revision is None, shop.said
 
         (tmp_path / "db.env").write_text("LANG=de\n")
-        await up(shop, like_up=like_up)
+        await up(shop)
         after = await what_runs(shop)
         assert [service for service in before if after[service] != before[service]] == ["db"], shop.said
         # The first release reads no record.
-        if commit in ("fe3da8da", "6c783d3c"):
+        if commit != "603144f2":
             code, said = await type_as(release, shop, verb)
-            assert (code, "a newer kybern has applied the project" in said) == (1, True), said
+            assert (code, "upgrade kybern" in said) == (1, True), said
             assert await what_runs(shop) == after

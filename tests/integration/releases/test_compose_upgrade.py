@@ -11,9 +11,9 @@ from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.convert.service.config_objects import content_of
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.verbs.up import Applier
+from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from master.migrations import compose_isolation
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 from tests.integration.releases.clients import UP, client_of, type_as
 
 pytestmark = pytest.mark.slow
@@ -56,7 +56,7 @@ async def test_a_project_of_0_6_is_closed_and_keeps_its_pods(
 ) -> None:
     async def up(tag: int) -> None:
         file.write_text(FILE.format(port=port, tag=tag))
-        await Applier(shop.client, up_options(), shop).apply(load(LoadOptions([file])), ConvertOptions())
+        await Applier(shop.client, ApplyOptions(), shop).apply(load(LoadOptions([file])), ConvertOptions())
 
     release, file = client_of("1821643e", tmp_path), tmp_path / "compose.yaml"
     (tmp_path / ".env").write_text("PASSWORD=hunter2\n")

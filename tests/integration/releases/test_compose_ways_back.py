@@ -1,4 +1,4 @@
-"""What a release's own code has recorded for a rollback is read by this one, and the other way round."""
+"""What the previous release's own code has recorded for a rollback is read by this one, and the other way round."""
 
 from __future__ import annotations
 
@@ -9,19 +9,15 @@ import pytest
 from kybern.admin.compose.cluster.objects import images_of
 from kybern.admin.compose.cluster.state import read_state
 from kybern.api.resources import NAMESPACES
+from kybern.version import PREVIOUS_COMMIT
 from tests.integration.control.compose_shop import open_shop
-from tests.integration.releases.clients import OLDER, PRESENT, UP, client_of, type_as
+from tests.integration.releases.clients import PRESENT, UP, client_of, type_as
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize(
-    ("commit", "verb"), [("fe3da8da", OLDER), ("392f42b6", UP), ("526db4c8", UP), ("1821643e", UP)]
-)
-async def test_two_clients_share_one_way_back(
-    commit: str, verb: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    release = client_of(commit, tmp_path)
+async def test_two_clients_share_one_way_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    release = client_of(PREVIOUS_COMMIT, tmp_path)
     async with open_shop(tmp_path, monkeypatch) as shop:
         shop.world.agents.start = shop.world.agents.stop = 0
 
@@ -30,20 +26,18 @@ async def test_two_clients_share_one_way_back(
                 db = f"{{image: 'db:{version}', restart: always, volumes: ['d:/d']}}"
                 (tmp_path / "compose.yaml").write_text(f"name: shop\nservices: {{db: {db}}}\nvolumes: {{d: }}")
             # Nothing in this cluster answers the request for a backup.
-            if client == PRESENT or line == UP:
+            if line.startswith(UP):
                 line += " --no-backup"
             code, said = await type_as(client, shop, line)
             assert code == 0, said
             return images_of((await read_state(shop.client)).workloads).get("db")
 
         for client, version in ((release, 1), (release, 2), (PRESENT, 2)):
-            assert await image_after(client, verb, version) == f"db:{version}"
-        assert await image_after(PRESENT, f"{verb} --rollback") == "db:1"
-        assert await image_after(release, f"{verb} --rollback") == "db:2"
-        # 0.3.0 refuses a project once a later release has converted one of its services.
-        if commit != "fe3da8da":
-            assert await image_after(PRESENT, verb, 3) == "db:3"
-            assert await image_after(release, f"{verb} --rollback") == "db:2"
-            assert await image_after(PRESENT, f"{verb} --rollback") == "db:3"
-        assert await image_after(release, "delete --compose compose.yaml --volumes") is None
+            assert await image_after(client, UP, version) == f"db:{version}"
+        assert await image_after(PRESENT, f"{UP} --rollback") == "db:1"
+        assert await image_after(release, f"{UP} --rollback") == "db:2"
+        assert await image_after(PRESENT, UP, 3) == "db:3"
+        assert await image_after(release, f"{UP} --rollback") == "db:2"
+        assert await image_after(PRESENT, f"{UP} --rollback") == "db:3"
+        assert await image_after(release, "compose down --volumes") is None
         assert not shop.has(NAMESPACES, "shop")

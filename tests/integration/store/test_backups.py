@@ -111,7 +111,7 @@ async def test_backup_is_restored_into_a_scratch_store_and_compared(
 ) -> None:
     config = scheduled(store_config(certificates), tmp_path / "copies")
     (tmp_path / "store.yaml").write_text(dump(config))
-    verify = ["backup", "verify", "--output", "json", "--dir", str(tmp_path)]
+    verify = ["store", "snapshot", "compare", "--output", "json", "--dir", str(tmp_path)]
     async with our_store(config) as (member, _):
         await member.core.propose(StoreCommand(put=put(b"k", b"kept")), PutOutcome)
         # The first backup begins with the member, and may be older than the write.

@@ -40,17 +40,17 @@ def test_a_compose_file_answers_and_goes_again(cluster: Cluster, tmp_path: Path)
     first, second = tmp_path / "compose.yaml", tmp_path / "once.yaml"
     first.write_text(FILE)
     second.write_text(ONCE)
-    compose_args = ("--project-name", "cellar", "--compose", str(first))
+    compose = ("compose", "--project-name", "cellar", "-f", str(first))
     try:
-        assert "deployment/front created" in kybern(cluster, "apply", *compose_args, "--compose", str(second))
+        assert "front created" in kybern(cluster, *compose, "-f", str(second), "up", "-d")
         address = cluster.lab.subnet.host(cluster.lab.file.nodes[0])
         ask = ["curl", "--silent", "--fail", "--max-time", "5", f"http://{address}:8097/"]
         cluster.until(
             lambda: subprocess.run(ask, capture_output=True, check=False).stdout == b"a vintage", "it answers"
         )
-        again = kybern(cluster, "apply", *compose_args, "--compose", str(second))
-        assert {line.split()[1] for line in again} == {"unchanged"}
-        assert "job/prepare removed" in kybern(cluster, "apply", *compose_args, "--prune")
+        again = kybern(cluster, *compose, "-f", str(second), "up", "-d")
+        assert not [line for line in again if line.startswith(("front changed", "cellar changed"))]
+        assert "prepare removed" in kybern(cluster, *compose, "up", "-d", "--remove-orphans")
     finally:
-        kybern(cluster, "delete", "--project-name", "cellar", "--volumes")
+        kybern(cluster, "compose", "-p", "cellar", "down", "--volumes", "--all-data")
     cluster.until(lambda: cluster.try_kubectl("get", "namespace", "cellar").returncode, "nothing is left")

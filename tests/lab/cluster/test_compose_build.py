@@ -40,7 +40,7 @@ def test_a_changed_build_rolls_out_and_an_unchanged_one_does_not(
     def apply(page: str, *options: str) -> list[str]:
         (tmp_path / "index.html").write_text("unused" if options else page)
         output = kybern(
-            cluster, "apply", "--project-name", "built", "--compose", str(tmp_path), *options, docker=docker.endpoint
+            cluster, "compose", "-p", "built", "-f", str(tmp_path), "up", "-d", *options, docker=docker.endpoint
         )
         cluster.until(lambda: cluster.try_kubectl(*ask).stdout == page, f"it answers {page}")
         return output
@@ -54,14 +54,14 @@ def test_a_changed_build_rolls_out_and_an_unchanged_one_does_not(
         mounts = (f"--volume={tmp_path}/data:/a", "--volume=built_db:/b")
         subprocess.run(["docker", "run", "--rm", "--network=none", *mounts, "busybox", "sh", "-c", fill], check=True)
         try:
-            assert "deployment/web-site created" in apply("one")
-            assert "deployment/web-site unchanged" in apply("one")
-            assert {"deployment/web-site changed", "statefulset/client unchanged"} <= set(apply("second"))
+            assert "web-site created" in apply("one")
+            assert "web-site changed" not in apply("one")
+            assert [line for line in apply("second") if line.endswith(" changed")] == ["web-site changed"]
             apply("one", "--rollback", "--wait")
             owners = cluster.try_kubectl(*ask[:4], "stat", "-c", "%u:%g:%a", "/a", "/a/row", "/b", "/b/row")
             assert owners.stdout.split() == ["70:71:750"] * 4
         finally:
-            kybern(cluster, "delete", "--project-name", "built", "--volumes")
+            kybern(cluster, "compose", "-p", "built", "down", "--volumes", "--all-data")
     cluster.until(lambda: cluster.try_kubectl("get", "namespace", "built").returncode, "nothing is left")
     # The first build is kept under its digest.
     for line in kybern(cluster, "image", "list"):

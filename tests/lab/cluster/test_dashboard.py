@@ -41,7 +41,9 @@ volumes:
 
 def apply(cluster, folder, command, *options):
     (folder / "compose.yaml").write_text(FILE.format(command=command))
-    kybern(cluster, "apply", "-p", "wiki", "--compose", str(folder), "--https", "web:8080=wiki.example", *options)
+    kybern(
+        cluster, "compose", "-p", "wiki", "-f", str(folder), "up", "-d", "--https", "web:8080=wiki.example", *options
+    )
 
 
 def in_web(cluster, script):

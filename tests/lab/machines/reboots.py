@@ -46,7 +46,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         for host in (m2, m3):
             packages.copy_program(m1, host)
         for host in by_name.values():
-            host("/opt/kybern/bin/python -m lab.images")
+            host("/opt/kybern/bin/python -m kybern.host.example_images")
         init = f"kybern init --node --name m1 --address {m1.address} --set load_balancer_addresses={BALANCER}/32"
         join = join_line(m1(init), "master")
         m2(join)

@@ -70,7 +70,7 @@ def install(node: Host, *masters: Host) -> None:
 
 def load_images(node: Host) -> None:
     """Load the example images. In the checkout, Python would compile that instead of using the installed version."""
-    node("cd /; " + typed("sudo /opt/kybern/bin/python -m lab.images"))
+    node("cd /; " + typed("sudo /opt/kybern/bin/python -m kybern.host.example_images"))
 
 
 def allow_audit_log(master: Host) -> None:

@@ -252,7 +252,7 @@ def world() -> Iterator[Team]:
         current = packages.build(packages.checkout(folder / "current"))
         next_version(current, folder / "later")
         wheels = {
-            "released": earlier.wheel(earlier.LATE_0_2, folder / "released"),
+            "released": earlier.wheel(earlier.LATEST, folder / "released"),
             "current": current,
             "later": folder / "later" / current.name,
         }

@@ -153,11 +153,11 @@ def test_a_server_comes_back_by_itself_and_keeps_a_library_fix(tmp_path: Path) -
 
 
 @pytest.mark.history
-def test_one_command_repairs_a_broken_server_of_version_0_4(tmp_path: Path) -> None:
+def test_one_command_repairs_a_broken_server_of_the_last_release(tmp_path: Path) -> None:
     source = packages.checkout(tmp_path / "checkout")
     (tmp_path / "released").mkdir()
     with booted(tmp_path, source) as (laptop, m1):
-        install_client(laptop, earlier.wheel(earlier.VERSION_0_4, tmp_path / "released"))
+        install_client(laptop, earlier.wheel(earlier.LATEST, tmp_path / "released"))
         start_guest_book(laptop)
         released = m1("kybern --version")
         upgrade_debian(laptop, m1)

@@ -26,25 +26,22 @@ USERS = "kybern user list"
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with cluster_of(earlier.LATE_0_2, tmp_path_factory, {tmp_path_factory.mktemp("backup"): "/mnt/backup"}) as site:
+    with cluster_of(earlier.LATEST, tmp_path_factory, {tmp_path_factory.mktemp("backup"): "/mnt/backup"}) as site:
         packages.add_clients(site["m1"])
         yield site
 
 
 def test_the_upgrade_prints_the_notes_that_apply_and_saves_a_snapshot(site: Site) -> None:
     m1, laptop = site["m1"], Laptop(site["laptop"])
-    site["n1"]("echo https_proxy=http://127.0.0.1:9 >>/etc/environment")
     m1(ADMIN + "kubectl create deployment web --image=none --replicas=0")
     m1(ADMIN + "kubectl label deployment web compose.kybern.io/project=shop")
     notes = shown(laptop, typed("kybern cluster upgrade --dry-run"))
-    site["n1"]("sed -i /https_proxy/d /etc/environment")
-    assert "`/etc/environment` (n1)" in notes
-    assert "--compose` (shop)" in notes
-    assert not [text for text in ("replicated", "backups of databases", "pushed images") if text in notes]
+    assert "Compose projects (shop)" in notes
+    assert not [text for text in ("Ingress", "loadBalancerSourceRanges") if text in notes]
     assert not (m1.root / "var/lib/kybern/before-upgrade").exists()
     shown(laptop, "kybern cluster upgrade")
     m1("kybern store snapshot verify /var/lib/kybern/before-upgrade/*.snapshot")
-    assert "This computer is the user" in shown(laptop, "kybern cluster up")
+    shown(laptop, "kybern cluster up")
     assert "root@192.168.1.101" in laptop.run("released/bin/python released/bin/kybern cluster status").stdout
 
 

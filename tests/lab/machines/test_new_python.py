@@ -1,4 +1,4 @@
-"""Machines of 0.4.0 get another Python, as in an upgrade of the distribution. A laptop repairs them."""
+"""Machines of the last release get another Python, as in an upgrade of the distribution. A laptop repairs them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.history, pytest.mark.timeout(1800)]
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with cluster_of(earlier.VERSION_0_4, tmp_path_factory) as site:
+    with cluster_of(earlier.LATEST, tmp_path_factory) as site:
         yield site
 
 

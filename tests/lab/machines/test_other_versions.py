@@ -1,4 +1,4 @@
-"""This client manages machines of 0.3.0 and upgrades them. Then the released client manages them."""
+"""This client manages machines of the last release and upgrades them. Then the released client manages them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ADD = f"cluster add root@{ADDRESSES['n1']}"
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with cluster_of(earlier.VERSION_0_3, tmp_path_factory) as site:
+    with cluster_of(earlier.LATEST, tmp_path_factory) as site:
         yield site
 
 
@@ -38,7 +38,7 @@ def test_released_machines_are_asked_and_removed(site: Site) -> None:
 
 def test_the_upgraded_master_lets_a_node_join(site: Site) -> None:
     laptop = Laptop(site["laptop"])
-    assert "m1: from 0.3.0+" in shown(laptop, "kybern cluster upgrade")
+    assert "m1: from 0.6.0+" in shown(laptop, "kybern cluster upgrade")
     shown(laptop, f"kybern {ADD}")
     assert "(this computer)" in shown(laptop, "kybern cluster lock-out", fails=True)
     assert "API does not answer" not in shown(laptop, "kybern cluster destroy --dry-run --keep-volumes")

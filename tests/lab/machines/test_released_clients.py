@@ -63,10 +63,8 @@ def run_on_laptop(site: Site, source: Path, folder: Path, command: str) -> subpr
     return subprocess.run(site["m1"].outside(*words), capture_output=True, text=True, timeout=600, check=False)
 
 
-@pytest.mark.parametrize(
-    "release", [earlier.LATE_0_2, earlier.VERSION_0_3, earlier.VERSION_0_4, earlier.VERSION_0_5, earlier.LATEST]
-)
-def test_a_released_client_backs_up_restores_and_reboots(machines: Site, release: str, tmp_path: Path) -> None:
+def test_a_released_client_backs_up_restores_and_reboots(machines: Site, tmp_path: Path) -> None:
+    release = earlier.LATEST
     (source := tmp_path / "source").mkdir()
     earlier.export(release, source)
     subprocess.run([sys.executable, source / "hatch_build.py"], check=True, stdout=subprocess.DEVNULL)
@@ -85,7 +83,7 @@ def test_a_released_client_backs_up_restores_and_reboots(machines: Site, release
     assert "cluster: backup" in kybern("backup run")
     kybern("backup check -n default")
     in_database("echo later >/data/rows")
-    kybern(f"{'volume' if release == earlier.LATE_0_2 else 'backup volume'} restore data-db-0 --overwrite")
+    kybern("backup volume restore data-db-0 --overwrite")
     before = boot_ids(machines)
     assert "Rebooted 1 machine" in kybern("cluster reboot n1")
     assert boot_ids(machines)["n1"] != before["n1"]

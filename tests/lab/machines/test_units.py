@@ -135,7 +135,7 @@ def test_the_commands_behind_the_dashboard_s_buttons_run_under_the_unit(machines
     def apply(version: int) -> None:
         service = {"image": f"kybern/hello:{version}", "stop_grace_period": "1s", "volumes": ["pages:/data"]}
         project = json.dumps({"services": {"web": service}, "volumes": {"pages": {}}})
-        m1(f"mkdir -p wiki; echo '{project}' >wiki/compose.yaml; kybern apply --compose wiki --no-data --wait")
+        m1(f"mkdir -p wiki; echo '{project}' >wiki/compose.yaml; kybern compose -f wiki up --no-data --wait")
 
     in_web = ADMIN + "kubectl --namespace wiki exec web-0 -- "
     m1("kybern config set volume_backup.destination=/mnt/backup")

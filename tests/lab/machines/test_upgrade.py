@@ -1,6 +1,6 @@
-"""A cluster of each later release, with data in volumes, is upgraded by that release's own `kybern upgrade`.
+"""A cluster of the last release, with data in volumes, is upgraded by that release's own `kybern upgrade`.
 
-The scripts in released/ run on the release that they were written for, and all of them after the upgrade.
+The scripts in released/ follow that release's manual, and run before the upgrade and after it.
 """
 
 from __future__ import annotations
@@ -36,19 +36,18 @@ SCRIPTS = Path(__file__).with_name("released")
 
 
 @pytest.fixture
-def machines(tmp_path_factory: pytest.TempPathFactory, release: str) -> Iterator[Site]:
-    """A master and a node of a release, with this checkout to upgrade to."""
+def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    """A master and a node of the last release, with this checkout to upgrade to."""
     binds = {tmp_path_factory.mktemp("volumes"): "/var/lib/kybern/volumes"}
     with sites.booted(tmp_path_factory, "m1", "n1", binds=binds, ssh=True) as site:
         m1, n1 = site.values()
-        earlier.install([m1, n1], release)
+        earlier.install([m1, n1], earlier.LATEST)
         # The upgrade must cope with a folder of drop-in files among the units.
         sites.allow_audit_log(m1)
         m1(f"kybern init --name m1 --address {m1.address}")
         sites.join_with_bundle(m1, n1)
-        if release != earlier.VERSION_0_1:
-            n1("echo 'allowed_unsafe_sysctls: [net.core.somaxconn]' >>/etc/kybern/node.yaml")
-            n1("systemctl restart kybern-node")
+        n1("echo 'allowed_unsafe_sysctls: [net.core.somaxconn]' >>/etc/kybern/node.yaml")
+        n1("systemctl restart kybern-node")
         sites.load_images(n1)
         until_serving(m1, 3)
         yield site
@@ -60,10 +59,10 @@ def installed_agent(host: Host) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in folder.glob("*.py")}
 
 
-def run_script(master: Host, release: str) -> None:
-    """Run the script that was written for a release. It checks its own effects."""
+def run_script(master: Host, name: str) -> None:
+    """Run a script, which checks its own effects."""
     shutil.copytree(SCRIPTS, master.root / "srv/scripts", dirs_exist_ok=True)
-    master.timed(f"cd /srv/scripts; bash {release}.sh", timeout=600)
+    master.timed(f"cd /srv/scripts; bash {name}.sh", timeout=600)
 
 
 def pod_states(master: Host) -> dict[str, object]:
@@ -93,9 +92,10 @@ def start_site(master: Host, node: Host) -> list[str]:
 
 def assert_next_upgrade_and_promotion_fail_no_request(master: Host, node: Host, visitor: list[str]) -> None:
     """Both restart the node's agent, which by then is one that hands its sockets over."""
-    (master.root / CHECKOUT / "node/agent/added_next.py").touch()
     with visited("the next upgrade", visitor) as upgrade:
-        master.timed("kybern upgrade .", timeout=1000)
+        for host in (master, node):
+            (host.root / CHECKOUT / "node/agent/added_next.py").touch()
+            host.timed("kybern upgrade --here .", timeout=1000)
         # Three daemons and the virtual address.
         until_serving(master, 4)
     assert "added_next.py" in installed_agent(node)
@@ -106,10 +106,7 @@ def assert_next_upgrade_and_promotion_fail_no_request(master: Host, node: Host, 
     assert (upgrade.failures, promotion.failures) == ([], [])
 
 
-@pytest.mark.parametrize(
-    "release", [*(pytest.param(release, marks=pytest.mark.long) for release in earlier.RELEASES[1:-1]), earlier.LATEST]
-)
-def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, release: str) -> None:
+def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site) -> None:
     m1, n1 = machines["m1"], machines["n1"]
 
     def shell(pod: str, script: str) -> str:
@@ -120,11 +117,9 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
     wait_for(lambda: len(containers(n1)) == 2 * len(PODS))
     m1(f"{WAIT} pods --all --for=condition=Ready")
     data = {pod: shell(pod, f"{FILL}; {DESCRIBE}") for pod in PODS}
-    if has_backups := release != earlier.VERSION_0_1:
-        n1("mkdir -p /mnt/backup")
-        m1("kybern config set volume_backup.destination=/mnt/backup && kybern volume backup data-database-0")
-    if (SCRIPTS / f"{release}.sh").exists():
-        run_script(m1, release)
+    n1("mkdir -p /mnt/backup")
+    m1("kybern config set volume_backup.destination=/mnt/backup && kybern backup volume run data-database-0")
+    run_script(m1, earlier.LATEST)
     m1(ADMIN + "kubectl scale statefulset/archive --replicas=0")
     m1(f"{WAIT} pod/archive-0 --for=delete")
     # Its sandbox may outlast the Pod. A script may have left a pod running.
@@ -138,19 +133,16 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
     current = {path.name: path.read_bytes() for path in agent.glob("*.py")}
     assert installed_agent(n1) != current
 
-    with visited(f"the upgrade from {release}", visitor) as visits:
+    with visited("the upgrade", visitor) as visits:
         m1.timed("kybern upgrade .", timeout=1000)
         until_serving(m1, 3)
 
-    # Before 0.4.0, an agent closes the sockets of DNS when it stops.
-    dns_pauses = earlier.RELEASES.index(release) < earlier.RELEASES.index(earlier.VERSION_0_4)
-    assert [failure for failure in visits.failures if not (dns_pauses and "look-up" in failure)] == []
+    assert visits.failures == []
     assert installed_agent(m1) == installed_agent(n1) == current
     assert_installed(m1, "store", "master")
     assert_installed(n1, "node")
     assert m1("kybern config get trusted_networks") == "[]\n"
-    kept_all = earlier.RELEASES.index(release) < earlier.RELEASES.index(earlier.VERSION_0_4)
-    assert m1("kybern config get image_keep_last") == ("5000\n" if kept_all else "10\n")
+    assert m1("kybern config get image_keep_last") == "10\n"
     # The new agent has started a pod, so it has had its look at the old ones.
     m1(ADMIN + "kubectl scale statefulset/archive --replicas=1")
     until_ready(m1, "archive-0")
@@ -169,21 +161,12 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
     until_ready(m1, "database-0")
     assert shell("database-0", DESCRIBE) == data["database-0"]
 
-    if has_backups:
-        shell("database-0", "echo damaged >/data/sub/rows")
-        origin = "version 0.2.0" if release == earlier.VERSION_0_2 else "this cluster"
-        assert origin in m1("kybern volume restore data-database-0 --overwrite 2>&1")
-        # The restore has replaced the pod.
-        until_ready(m1, "database-0")
-        assert shell("database-0", DESCRIBE) == data["database-0"]
-    for written_for in (
-        earlier.VERSION_0_6,
-        earlier.VERSION_0_5,
-        earlier.VERSION_0_4,
-        earlier.VERSION_0_3,
-        earlier.LATE_0_2,
-    ):
-        run_script(m1, written_for)
+    shell("database-0", "echo damaged >/data/sub/rows")
+    assert "this cluster" in m1("kybern backup volume restore data-database-0 --overwrite 2>&1")
+    # The restore has replaced the pod.
+    until_ready(m1, "database-0")
+    assert shell("database-0", DESCRIBE) == data["database-0"]
+    for script in sorted(SCRIPTS.glob("[0-9]*.sh")):
+        run_script(m1, script.stem)
     sites.assert_holds_virtual_address(m1)
-    if release == earlier.LATEST:
-        assert_next_upgrade_and_promotion_fail_no_request(m1, n1, visitor)
+    assert_next_upgrade_and_promotion_fail_no_request(m1, n1, visitor)

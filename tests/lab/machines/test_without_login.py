@@ -1,4 +1,4 @@
-"""A laptop sets the reserves of machines of 0.4.0, follows the master to a new address, and uninstalls."""
+"""A laptop sets the reserves of machines of the last release, follows the master to a new address, and uninstalls."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NEW = "192.168.1.21"
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with cluster_of(earlier.VERSION_0_4, tmp_path_factory) as site:
+    with cluster_of(earlier.LATEST, tmp_path_factory) as site:
         yield site
 
 

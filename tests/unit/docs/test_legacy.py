@@ -7,9 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from kybern.version import is_too_old
 from tests.manual import ROOT
 
-_MARK = re.compile(r"Legacy \((\d+\.\d+\.\d+)\): ")
+_MARK = re.compile(r"(?:Legacy|Stored) \((\d+\.\d+\.\d+)\): ")
 _RELEASES = re.findall(r"^## (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), re.MULTILINE)
 _NAMES_A_RELEASE = re.compile(
     rf"(?<![\d.])(?:{'|'.join(map(re.escape, _RELEASES))})(?![\d/]|\.\d)|\b[Oo]lder (?:agent|master)s?\b"
@@ -43,13 +44,22 @@ def unmarked(path: str, text: str) -> Iterator[int]:
 
 def test_code_for_older_versions_is_marked() -> None:
     places = [f"{path}:{line}" for path, text in sources() for line in unmarked(path, text)]
-    assert not places, "write `Legacy (VERSION): what it does.` here"
+    assert not places, "write `Legacy (VERSION): what it does.` or `Stored (VERSION): ...` here"
 
 
 def test_marks_name_a_release() -> None:
     versions = {version for _, text in sources() for version in _MARK.findall(text)}
     assert versions
     assert versions <= set(_RELEASES)
+
+
+def outlived(text: str) -> list[str]:
+    return [version for version in re.findall(r"Legacy \(([\d.]+)\)", text) if is_too_old(version)]
+
+
+def test_no_code_for_mixed_versions_has_outlived_its_release() -> None:
+    assert outlived("# Legacy (0.5.0): its agents send none.\n# Stored (0.1.0): it wrote none.") == ["0.5.0"]
+    assert [path for path, text in sources() if outlived(text)] == [], "delete this code"
 
 
 @pytest.mark.parametrize(

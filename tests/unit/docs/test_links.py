@@ -41,9 +41,7 @@ def test_relative_links_and_anchors_resolve() -> None:
 def test_the_site_has_every_page_in_its_menu_and_no_link_that_leaves_it() -> None:
     docs = ROOT / "docs"
     menu = re.findall(r"([\w/.-]+\.md)$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE)
-    # Released systemd units name this address, so it leads on to the pages that now have its text.
-    signpost = "reference/security.md"
-    assert sorted([*menu, signpost]) == sorted(str(page.relative_to(docs)) for page in docs.rglob("*.md"))
+    assert sorted(menu) == sorted(str(page.relative_to(docs)) for page in docs.rglob("*.md"))
     for page in docs.rglob("*.md"):
         for link in re.findall(r"\]\((\.\./[^)#]*)", page.read_text(encoding="utf-8")):
             assert (page.parent / link).resolve().is_relative_to(docs.resolve()), f"{page.name}: {link}"

@@ -36,5 +36,5 @@ def test_only_the_commits_that_a_repository_lacks_are_missing(tmp_path: Path, mo
     for words in ("init -q", "-c user.name=test -c user.email= commit -q --allow-empty -m test"):
         subprocess.run(["git", *words.split()], cwd=tmp_path, env=environment, check=True)
     monkeypatch.setattr(earlier, "ROOT", tmp_path)
-    monkeypatch.setattr(earlier, "RELEASES", (earlier.OLDEST, "HEAD"))
-    assert earlier.missing_commits() == [earlier.OLDEST]
+    monkeypatch.setattr(earlier, "RELEASES", (earlier.LATEST, "HEAD"))
+    assert earlier.missing_commits() == [earlier.LATEST]

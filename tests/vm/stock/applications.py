@@ -29,7 +29,7 @@ _FIRST_ROWS, _ALL_ROWS = 1000, 2000
 
 
 def build_server_of_the_last_release(machine: Machine) -> None:
-    steps.build_fresh_server(machine, earlier.VERSION_0_5)
+    steps.build_fresh_server(machine, earlier.LATEST)
 
 
 def images_are_pushed(machine: Machine) -> None:

@@ -42,7 +42,7 @@ class Backups(msgspec.Struct, frozen=True, omit_defaults=True):
     claims: dict[str, str] = {}
     phase: Phase = ""
     # In the phase `used`, the Unix time until which the next update keeps these backups as its rollback point.
-    # Legacy (0.5.0): that version does not set it.
+    # Stored (0.5.0): that version does not set it.
     hold_until: int | None = None
 
 
@@ -58,7 +58,7 @@ class Entry:
     backups: Backups = field(default_factory=Backups)
     # If this deploy's rollback point is in the slot `way-back`, the `mark` of that entry.
     way_back: str = ""
-    # The journal's number of the deploy that first applied these manifests. Legacy (0.4.0): its entries have none.
+    # The journal's number of the deploy that first applied these manifests. Stored (0.4.0): its entries have none.
     number: int = 0
 
     @classmethod

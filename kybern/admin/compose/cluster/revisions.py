@@ -36,9 +36,9 @@ class Stamp(msgspec.Struct, frozen=True, omit_defaults=True):
     # The digest of all services and options, because other services also affect a workload's manifest.
     project: str
     rules: int
-    # The digest of the modes and owners of its mounted files. Legacy (0.4.0): its stamps have none.
+    # The digest of the modes and owners of its mounted files. Stored (0.4.0): its stamps have none.
     attributes: str = ""
-    # As `ConvertOptions.salt`. Legacy (0.6.0): its stamps have none.
+    # As `ConvertOptions.salt`. Stored (0.6.0): its stamps have none.
     salt: str = ""
 
     def follows(self, earlier: Stamp) -> bool:

@@ -37,21 +37,10 @@ from kybern.api.records.backups.volume_transfers import PROVISIONAL, hold_for
 from kybern.api.types import Pod
 from kybern.errors import UserError
 
-_KEY = "mounts.json"
-# Legacy (0.3.0): that version knows no renamed volumes, and would start a service on a new, empty claim. So a record
-# with a rename is stored under another key. Under the usual key, that version finds an invalid value, which makes it
-# stop and quote the value, with our advice, in its error.
-_KEY_WITH_RENAMES = "renamed-mounts.json"
-# The same for a record with newer rules of conversion, whose services that version would convert back.
-_KEY_WITH_RULES = "record.json"
-# Legacy (0.4.0): it would give a copy the original's hosts and ports, and start a half renamed project without data.
-_KEY_WITH_PARENT = "derived.json"
-_ADVICE = "so DO NOT DELETE this ConfigMap, but upgrade kybern on this computer"
-_REASONS = {
-    _KEY_WITH_PARENT: "the project has its data from another",
-    _KEY_WITH_RULES: "a newer kybern has applied the project",
-    _KEY_WITH_RENAMES: "a volume was renamed",
-}
+# The key of the record in its ConfigMap. Stored (0.6.0): it has stored some records under the later keys.
+_KEYS = ("derived.json", "record.json", "renamed-mounts.json", "mounts.json")
+# Clients that send no version to the masters, and do not know the first key, stop at this value and quote it.
+_REFUSAL = {"entries": [{"paths": [], "location": {"kind": "DO NOT DELETE this ConfigMap, but upgrade kybern"}}]}
 
 
 @dataclass(frozen=True)
@@ -166,7 +155,7 @@ class State:
     def _last_hostnames(self) -> dict[str, str]:
         """Return by service the host name from Docker that the last deploy's pods have.
 
-        The record lacks those names after the rollback of a rename, or after an older client's `down`.
+        The record lacks those names after the rollback of a rename.
         """
         pods = {each["metadata"]["name"]: each["spec"]["template"]["spec"] for each in self.history.current.workloads}
         names = {service: pod.get("hostnameOverride", "") for service, pod in pods.items() if "hostname" not in pod}
@@ -255,7 +244,7 @@ def record_in(stored: Document | None) -> Record:
         return Record()
     data = stored.get("data", {})
     try:
-        return msgspec.json.decode(next((data[key] for key in (*_REASONS, _KEY) if key in data), ""), type=Record)
+        return msgspec.json.decode(next((data[key] for key in _KEYS if key in data), ""), type=Record)
     except msgspec.MsgspecError as error:
         name = format_name(("ConfigMap", stored["metadata"]["name"]))
         hint = "delete it, and apply with the options for mounts that the first apply had"
@@ -265,12 +254,7 @@ def record_in(stored: Document | None) -> Record:
 def record_object(project: str, record: Record) -> Document:
     """Return the ConfigMap for a record, in a form that clients refuse if they are too old to understand it."""
     text = msgspec.json.format(msgspec.json.encode(record))
-    data = {_KEY: text}
-    is_derived = record.parent is not None and (record.parent.is_copy or record.parent.phase)
-    needs = {_KEY_WITH_PARENT: is_derived, _KEY_WITH_RULES: record.rules, _KEY_WITH_RENAMES: record.renamed}
-    if key := next((key for key, is_needed in needs.items() if is_needed), ""):
-        refusal = {"entries": [{"paths": [], "location": {"kind": f"{_REASONS[key]}, {_ADVICE}"}}]}
-        data = {_KEY: msgspec.json.encode(refusal), key: text}
+    data = {_KEYS[0]: text, _KEYS[-1]: msgspec.json.encode(_REFUSAL)}
     document = content_object(*record_name(project), data)
     document["metadata"]["labels"] = {naming.PROJECT: project, ROLE: RECORD}
     return document

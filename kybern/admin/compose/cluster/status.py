@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator, Sequence
 
 import msgspec
@@ -83,16 +82,10 @@ def _by_service(client: ProjectClient, workloads: Sequence[Document], names: Seq
     return {label: services[label] for label in sorted(map(naming.label, names) if names else services)}
 
 
-async def project_status(client: ProjectClient, names: Sequence[str]) -> list[ServiceStatus]:
-    """Return the status of these services, or of all. Raises as `find_services` does."""
-    documents, awaited = await asyncio.gather(client.labelled(*STATUS_KINDS), awaited_services(client))
-    return await status_of(client, documents, names, awaited)
-
-
 async def status_of(
     client: ProjectClient, documents: Sequence[Document], names: Sequence[str], awaited: Sequence[ServiceStatus]
 ) -> list[ServiceStatus]:
-    """Return the same as `project_status`, given the objects of `STATUS_KINDS` and the `awaited_services`."""
+    """Return the status of these services, or of all, given the objects of `STATUS_KINDS`."""
     services = _by_service(client, [each for each in documents if each["kind"] in WORKLOADS], names)
     addresses, ingresses = ([each for each in documents if each["kind"] == kind] for kind in ("Service", "Ingress"))
     explanations = await rollout.explain_all(client, set(map(name_of, services.values())))

@@ -99,7 +99,7 @@ def _recorded(owned: Mapping[tuple[str, str], Mapping[str, Any]]) -> HttpsChoice
         except msgspec.DecodeError as error:
             hint = "delete it, and repeat the flags --https and --no-route-labels of earlier applies"
             raise ComposeError(f"the ConfigMap {name} cannot be read: {error}", hint) from error
-    # Legacy (0.2.0): it ignored proxy labels, so its projects keep ignoring them. Otherwise an upgrade would publish a
+    # Stored (0.2.0): it ignored proxy labels, so its projects keep ignoring them. Otherwise an upgrade would publish a
     # service, or take the ports of the project's own proxy away.
     labels = [document["metadata"]["labels"] for (kind, _), document in owned.items() if kind == "Service"]
     return HttpsChoices(route_labels=False if labels and all(INGRESS_READY_ONLY not in own for own in labels) else None)

@@ -155,7 +155,7 @@ def _claims_left_out(desired: Workload, container: Document, present: Document) 
             continue
         if mount["name"].startswith(anonymous.PREFIX):
             yield path, anonymous.claim_name(container["name"], path)
-        # Legacy (0.2.0): it left out each writable folder that existed on the user's computer.
+        # Stored (0.2.0): it left out each writable folder that existed on the user's computer.
         elif is_legacy(present) and path in desired.binds and not mount.get("readOnly"):
             location = locations.get(path)
             if location is not None and location.claim:

@@ -25,7 +25,7 @@ from kybern.admin.compose.cluster.revisions import Stamp
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject, convert
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.draft import container_data, kept_workloads, older_versions, partial_apply, unchanged
+from kybern.admin.compose.draft import container_data, kept_workloads, partial_apply, support, unchanged
 from kybern.admin.compose.draft.partial_apply import Scope
 from kybern.admin.compose.images import cluster_images, registry_images
 from kybern.admin.compose.images.registry_images import Pins
@@ -129,7 +129,7 @@ class Draft:
         for new in (document for document in fresh if name_of(document) in kept):
             if paths := several(list(unchanged.left_out(new, kept[name_of(new)]))):
                 notes.append(Note(name_of(new)[1], "volumes", f"it runs without {paths}, {_STAYS}", Weight.DATA))
-            if older_versions.extras_of(new).files and not older_versions.extras_of(kept[name_of(new)]).files:
+            if support.extras_of(new).files and not support.extras_of(kept[name_of(new)]).files:
                 text = f"its mounted files lack their modes and owners, {_STAYS}"
                 notes.append(Note(name_of(new)[1], "volumes", text, Weight.DATA))
         return replace(kept_workloads.keep_workloads(result, self.state, kept), notes=[*result.notes, *notes])

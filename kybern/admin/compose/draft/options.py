@@ -8,7 +8,6 @@ from enum import StrEnum
 
 from kybern.admin.compose.draft.renames import Renames
 from kybern.admin.compose.mounted import Parent
-from kybern.admin.compose.policy import COMPOSE, OLDER, Policy
 from kybern.api.records.compose.deploys import Command
 
 
@@ -65,8 +64,6 @@ class ApplyOptions:
     pull: str = ""
     # Whether the namespace gets this computer's logins for the images' registries.
     with_registry_auth: bool = False
-    # Whether the command is `kybern compose up`. Only `policy` reads this.
-    like_up: bool = False
     # Whether claims are backed up before their services get other images.
     backup: bool = True
     # Whether the command waits for the services, and rolls back if they fail.
@@ -81,11 +78,6 @@ class ApplyOptions:
     choices: Sequence[str] = ()
     # The project that `--rename-from` or `--copy-from` names, whose data this one gets.
     parent: Parent | None = None
-
-    @property
-    def policy(self) -> Policy:
-        """The behaviour of the command that was typed: `kybern compose up`, or the older `kybern apply --compose`."""
-        return COMPOSE if self.like_up else OLDER
 
     def command(self, *, is_rollback: bool = False) -> Command:
         """Return the command that finishes this deploy if it is interrupted.

@@ -30,12 +30,12 @@ Objects = Mapping[ObjectName, Document]
 
 _NOT_FROM_THE_FILE = ("kybern.io/", "compose.kybern.io/", "kubectl.kubernetes.io/")
 
-# Legacy (0.2.0): it kept the digest of a built image in this annotation, and lacked Docker's defaults.
+# Stored (0.2.0): it kept the digest of a built image in this annotation, and lacked Docker's defaults.
 _IMAGE_DIGEST = "compose.kybern.io/image"
 
 
 def is_legacy(workload: Document) -> bool:
-    """Return whether a workload lacks the `like_docker` annotation. Legacy (0.2.0): it did not write that."""
+    """Return whether a workload lacks the `like_docker` annotation. Stored (0.2.0): it did not write that."""
     return like_docker.ANNOTATION not in _annotations(workload)
 
 

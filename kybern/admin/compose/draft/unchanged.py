@@ -28,7 +28,7 @@ from kybern.admin.compose.convert.conversion import ConvertedProject, Workload
 from kybern.admin.compose.convert.service import anonymous, overlap
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.convert.storage.copies import without_attributes
-from kybern.admin.compose.draft import kept_workloads, older_versions, same_service
+from kybern.admin.compose.draft import kept_workloads, same_service, support
 from kybern.admin.compose.images import cluster_images
 from kybern.admin.compose.load import definitions
 from kybern.admin.compose.load.project import Project
@@ -50,7 +50,7 @@ def stamps_of(project: Project, settings: ConvertOptions, converted: ConvertedPr
 
 
 def _attributes(workload: Document) -> str:
-    extras = older_versions.extras_of(workload)
+    extras = support.extras_of(workload)
     # Leave out an owner who is just the owner of the checkout. Workloads of older versions do not record that one.
     files = [
         (volume, path, each.mode, None if each.owner in extras.checkout_owners.values() else each.owner)
@@ -145,7 +145,7 @@ def _contents(workload: Document) -> Any:
 def _runs_as_asked(
     project: Project, workload: Workload, present: Document, shared: Sequence[Document], state: State
 ) -> bool:
-    """Return whether a workload without a stamp matches the file. Legacy (0.3.0): it wrote no stamps."""
+    """Return whether a workload without a stamp matches the file. Stored (0.3.0): it wrote no stamps."""
     new, old = overlap.as_stop_first(workload.document, present), kept_workloads.last_applied(state, present)
     if not same_service.is_same(present, state.owned, workload, {name_of(each): each for each in shared}):
         return False

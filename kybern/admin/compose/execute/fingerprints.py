@@ -64,7 +64,7 @@ async def read_fingerprints(client: ProjectClient, claims: Collection[str]) -> d
         try:
             return str((await client.api.get(FILES_PATH, query))[FINGERPRINT])
         except StatusError:
-            # The role may lack the right. Legacy (0.4.0): its masters refuse the parameter.
+            # The role may lack the right.
             return ""
 
     answers = await asyncio.gather(*map(read, claims))

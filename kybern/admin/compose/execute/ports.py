@@ -15,7 +15,6 @@ import msgspec
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.convert.service.networks import service_port
 from kybern.admin.compose.execute.base import Context, Effect, Operation
-from kybern.admin.reporting import warning
 from kybern.admin.waiting import until
 from kybern.api.errors import Reason, StatusError
 from kybern.api.records.compose.docker_network import MOVED_PORTS
@@ -59,11 +58,6 @@ class BridgePorts(Operation):
             return
         # A route to the new port would find no endpoint until the masters have listed the old pods under that port.
         await until(lambda: self._are_listed(context.client), timeout=_SLICES_TIMEOUT)
-        listed = await self._endpoint_ports(context.client)
-        # Legacy (0.5.0): its masters do not know the annotation, and list each port under its own number.
-        if listed and all(port.name == f"{port.protocol.lower()}-{port.port}" for port in listed):
-            text = f"requests to {self.service} fail until it is ready on its new port. Newer masters avoid that"
-            context.output.line(warning(text))
 
     async def _are_listed(self, client: ProjectClient) -> bool:
         names = {port.name for port in await self._endpoint_ports(client)}

@@ -7,7 +7,6 @@ backups of the deploys that a rollback can return to. It is stored in one Secret
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -23,12 +22,7 @@ from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.releases.state_machine import BackupsNoted, Event
 from kybern.admin.reporting import warning
 from kybern.api.errors import Reason, StatusError
-from kybern.api.records.backups.volume_backups import KEPT_BACKUP, ROLLBACK_BACKUP
-from kybern.version import from_git_version, may_be_older
-
-# The first version whose masters keep the backup that the annotation `ROLLBACK_BACKUP` names.
-# Legacy (0.5.0): its masters do not know the annotation that holds the backup of an update.
-_FIRST_WITH_HOLDS = "0.6.0"
+from kybern.api.records.backups.volume_backups import ROLLBACK_BACKUP
 
 
 @dataclass(frozen=True)
@@ -120,7 +114,7 @@ class NoteBackups(ChangeHistory):
         kept = self.event.backups
         for claim, backup in context.backups.items():
             if claim not in kept.claims:
-                await Mark(self.cause, (CLAIM, claim), "annotations", await _hold(context, claim, backup)).run(context)
+                await Mark(self.cause, (CLAIM, claim), "annotations", {ROLLBACK_BACKUP: backup}).run(context)
         event = replace(self.event, backups=struct.replace(kept, claims=context.backups | kept.claims))
         await ChangeHistory(self.cause, event).run(context)
 
@@ -130,16 +124,3 @@ class Return(ChangeHistory):
     """Records the end of a rollback in the history. That makes its plan a deploy, even if no object has changed."""
 
     effect = Effect.CHANGE
-
-
-async def _hold(context: Context, claim: str, backup: str) -> dict[str, str | None]:
-    """Return the annotations that keep an update's backup from expiring, and leave the owner's kept backup alone."""
-    client = context.client
-    stored, version = await asyncio.gather(client.find((CLAIM, claim)), client.api.get("/version", {}))
-    annotations = stored["metadata"].get("annotations", {}) if stored else {}
-    # Legacy (0.5.0): its masters know only the owner's annotation, and its updates write that one.
-    of_updates = {entry.backups.claims.get(claim) for entry in context.history.entries.values()}
-    is_free = annotations.get(KEPT_BACKUP) in (None, annotations.get(ROLLBACK_BACKUP), *of_updates)
-    if is_free and may_be_older(from_git_version(version["gitVersion"]), _FIRST_WITH_HOLDS):
-        return {ROLLBACK_BACKUP: backup, KEPT_BACKUP: backup}
-    return {ROLLBACK_BACKUP: backup}

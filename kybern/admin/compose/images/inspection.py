@@ -31,7 +31,7 @@ from kybern.admin.compose.ownership import Document
 from kybern.admin.waiting import Watched, all_of, until
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
-from kybern.api.records.compose import docker_extras, finished_pods, image_facts, like_docker
+from kybern.api.records.compose import docker_extras, image_facts, like_docker
 from kybern.api.records.compose.image_facts import ImageFacts, ImagePlatform, ImageStart, ImageUser
 from kybern.api.records.nodes import pull_faults
 from kybern.api.types import Node, Pod, decode
@@ -91,13 +91,8 @@ class Inspector:
         self._timeout = max(timeout, _MIN_TIMEOUT)
         self._progress = progress
         # The ready nodes that are known to lack `like_docker.FEATURE`, and those that lack `docker_extras.FEATURE`.
-        self.older_nodes: list[str] = []
+        self.unable_nodes: list[str] = []
         self.nodes_without_extras: list[str] = []
-        # Those of `nodes_without_extras` that lack the feature because their agent is old, and not because they run
-        # CRI-O.
-        self.nodes_with_older_proxy: list[str] = []
-        # The ready nodes that know neither `finished_pods.RESTART` nor `docker_network.DNS_SERVERS`.
-        self.nodes_before_0_6: list[str] = []
         # The pull secrets that the namespace has just been given. A master may not add them to new pods yet.
         self.pull_secrets: Sequence[Document] = ()
         # Why no image can be inspected at all; empty if nothing prevents it.
@@ -110,7 +105,7 @@ class Inspector:
     @property
     def is_unable(self) -> bool:
         """Whether it is known that this deploy cannot inspect images."""
-        return bool(self.older_nodes or self.obstacle)
+        return bool(self.unable_nodes or self.obstacle)
 
     @property
     def weight_of_failure(self) -> Weight | None:
@@ -129,12 +124,10 @@ class Inspector:
         if self.processors.assumed is not None:
             return
         ready = [node for node in self.processors.nodes if node.ready]
-        self.older_nodes = [node.name for node in ready if like_docker.FEATURE not in node.status.declared_features]
+        self.unable_nodes = [node.name for node in ready if like_docker.FEATURE not in node.status.declared_features]
         self.nodes_without_extras = [n.name for n in ready if docker_extras.FEATURE not in n.status.declared_features]
-        self.nodes_before_0_6 = [n.name for n in ready if finished_pods.FEATURE not in n.status.declared_features]
         self.obstacle = "" if ready else "no node is ready"
         with_crio = {n.name for n in ready if n.status.node_info.container_runtime_version.startswith("cri-o")}
-        self.nodes_with_older_proxy = [name for name in self.nodes_without_extras if name not in with_crio]
         self._is_lasting = bool(with_crio)
 
     async def inspect(
@@ -157,7 +150,7 @@ class Inspector:
         )
         references = {label: image.reference for label, image in known.items() if label not in again}
         new = [service for service in services if references.get(service.label) != service.reference]
-        # On an older node, the empty claim for a VOLUME would hide the image's files.
+        # On a node without the feature, the empty claim for a VOLUME would hide the image's files.
         if not new or self.is_unable:
             return images
         self._progress(f"pulling the images of {several([service.label for service in new])}")
@@ -169,9 +162,9 @@ class Inspector:
                 raise
             self.obstacle, self._is_lasting = error.message, True
             return images
-        self.older_nodes = sorted({answer for answer in answers.values() if isinstance(answer, str)})
+        self.unable_nodes = sorted({answer for answer in answers.values() if isinstance(answer, str)})
         for service in new:
-            if isinstance(report := answers[service.reference], _Report) and not self.older_nodes:
+            if isinstance(report := answers[service.reference], _Report) and not self.unable_nodes:
                 images[service.label] = InspectedImage(service.reference, report.facts)
                 self.processors.reports[service.label] = report.platform
         return images
@@ -335,7 +328,7 @@ def _pod(name: str, project: str, service: _Service, requests: Mapping[str, str]
         "name": _CONTAINER,
         "image": service.reference,
         "imagePullPolicy": service.container["imagePullPolicy"],
-        # An older node tries to start the container, and no image can have this program.
+        # A node without the feature tries to start the container, and no image can have this program.
         "command": ["/proc/none"],
         "resources": {"limits": limits, "requests": {key: requests.get(key, "0") for key in limits}},
         "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},

@@ -18,7 +18,6 @@ from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.images import cluster_images
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.ownership import Document
-from kybern.admin.compose.policy import Policy
 from kybern.api.types import Pod
 from kybern.images import references
 
@@ -66,7 +65,6 @@ class Pins:
     # By service, the image that its workload names, and the pin of what its pods run if that is only a tag.
     named: Mapping[str, str]
     running: Mapping[str, str]
-    policy: Policy
     # By tag, the pins that this deploy's inspections have found.
     found: dict[str, str] = field(default_factory=dict)
 
@@ -81,7 +79,7 @@ class Pins:
             if named == tag and service in unchanged:
                 continue
             pin = self.recorded.get(tag) or (named if named.startswith(f"{tag}@") else "")
-            if not pin and self.policy.pins_images:
+            if not pin:
                 pin = (self.running.get(service) if named == tag else "") or self.found.get(tag, "")
             pins |= {service: pin} if pin else {}
         return pins
@@ -148,7 +146,7 @@ def pulled_once(
     `pull_policy: always` only means that `up` looks the tag up, which it has done. The pods can then restart while the
     registry is down.
     """
-    # Legacy (0.4.0): it left the policy Always beside a pin. That stays, since changing it alone would replace the
+    # Stored (0.4.0): it left the policy Always beside a pin. That stays, since changing it alone would replace the
     # pods.
     containers = (container for workload in running for container in containers_of(workload))
     kept = {(each["name"], each["image"]) for each in containers if each.get("imagePullPolicy") == "Always"}

@@ -50,7 +50,6 @@ from kybern.struct import replace
 SENT_KEY = "sent.json"
 # The images of PostgreSQL, MySQL, MariaDB and MongoDB run every file in this folder when their volume is new.
 _INIT_SCRIPTS = "/docker-entrypoint-initdb.d"
-_UNKNOWN_ROUTE = "could not find the requested resource"
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True):
@@ -151,7 +150,7 @@ async def plan_updates(
             if has_old_scripts and _starts_afresh(claim, converted, state):
                 notes.append(_old_scripts_would_run(update, folder, converted.namespace))
         except (NotFollowingError, OSError, StatusError) as error:
-            reason = _reason_of(error) if isinstance(error, StatusError) else getattr(error, "strerror", error)
+            reason = error.message if isinstance(error, StatusError) else getattr(error, "strerror", error)
             text = f"changes to {folder.shown} on this computer do not reach the volume {claim}: {reason}"
             sent_now = await _baseline(folder, sent, is_new=is_new) if folder.choice == Kind.DATA else sent
             update = Update(claim, folder.path, sent_now if folder.choice == Kind.DATA or not is_new else None)
@@ -208,15 +207,6 @@ async def _has_edits(folder: DataFolder, sent: Sent | None) -> bool:
             local = await asyncio.to_thread(_read, folder.path, sent.files)
             return not _digests(local).items() <= _digests(sent.files).items()
     return False
-
-
-def _reason_of(error: StatusError) -> str:
-    from kybern.backups.steps import UNKNOWN_STEP  # noqa: PLC0415 - slow, and few applies come here
-
-    # Legacy (0.2.0): neither its masters nor its nodes can list the files of a volume.
-    if _UNKNOWN_ROUTE in error.message or UNKNOWN_STEP in error.message:
-        return "apply again when the masters and the volume's node are upgraded"
-    return error.message
 
 
 async def _plan(

@@ -30,7 +30,7 @@ class Removals:
     outdated: list[ObjectName] = field(default_factory=list)
     # The other objects. `up` removes them only with --remove-orphans.
     orphans: list[ObjectName] = field(default_factory=list)
-    # Legacy (0.2.0): the objects with its copies of mounted files lack the label `ROLE`. Old pods may still need them.
+    # Stored (0.2.0): the objects with its copies of mounted files lack the label `ROLE`. Old pods may still need them.
     unlabelled: list[ObjectName] = field(default_factory=list)
 
 

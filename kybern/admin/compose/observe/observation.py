@@ -25,7 +25,7 @@ from kybern.admin.compose.cluster.parents import Inheritance
 from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
-from kybern.admin.compose.draft import older_versions
+from kybern.admin.compose.draft import support
 from kybern.admin.compose.draft.options import ApplyOptions
 from kybern.admin.compose.draft.partial_apply import Scope
 from kybern.admin.compose.images.inspection import Inspector
@@ -138,7 +138,7 @@ async def observe(client: ProjectClient, goal: Goal, nodes: Sequence[Node]) -> O
     updates, about_updates = await folder_changes.plan_updates(client, settled, state, with_data=options.with_data)
     notes += await exposure.conflicts(client, converted.shared, state, removals.outdated, force=options.force)
     notes += await other_projects.obstacles(
-        client, converted, state, copies, options.consent, with_data=options.with_data, policy=options.policy
+        client, converted, state, copies, options.consent, with_data=options.with_data
     )
     policy_copies, about_policies = await renamed_policies.plan(client, converted, state, goal.mounted.renamed)
     kept = {name for name, step in steps.items() if not step.changes and name[1] not in goal.scope.recreated}
@@ -158,14 +158,12 @@ async def observe(client: ProjectClient, goal: Goal, nodes: Sequence[Node]) -> O
 
 
 async def about_nodes(inspector: Inspector, goal: Goal) -> list[Note]:
-    """Return notes about what the services lack because nodes are too old, or cannot inspect images."""
+    """Return notes about what the services lack on nodes with CRI-O, or if no node can inspect images."""
     converted, state = goal.converted, goal.state
-    notes = list(older_versions.ignored_requests(converted, inspector.older_nodes))
-    notes += older_versions.ignored_extras(converted, inspector.nodes_without_extras)
-    notes += older_versions.ignored_annotations(converted, inspector.nodes_before_0_6)
-    notes += older_versions.ignored_site_keys(converted, inspector.nodes_with_older_proxy)
+    notes = list(support.ignored_requests(converted, inspector.unable_nodes))
+    notes += support.ignored_extras(converted, inspector.nodes_without_extras)
     if inspector.is_unable and not goal.options.force:
-        notes += older_versions.unmounted_claims(converted, state)
+        notes += support.unmounted_claims(converted, state)
     if inspector.is_unable and goal.options.with_data:
         notes += await asyncio.to_thread(claim_sources.volumes_left_behind, converted, state)
     if inspector.obstacle:

@@ -29,7 +29,6 @@ from kybern.admin.compose.mounted import COPY_PREFIX, Parent
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.observe.claim_sources import Copy, docker_is_silent, new_claims
 from kybern.admin.compose.ownership import RECORD, ROLE, Document
-from kybern.admin.compose.policy import Policy
 from kybern.api.errors import Reason, StatusError
 from kybern.client.interface import PatchType
 from kybern.client.objects import path
@@ -55,28 +54,21 @@ async def obstacles(
     consent: Consent,
     *,
     with_data: bool,
-    policy: Policy,
 ) -> list[Note]:
     """Return notes about the volumes and networks that the project would not share as it does under Docker.
 
     Raises StatusError.
     """
-    # Legacy (0.3.0): scripts apply one file under several names, and count on a separate volume for each project.
-    own = (
-        ()
-        if policy.shares_by_name
-        else [claim for claim in converted.names if (CLAIM, claim) not in converted.external]
-    )
     about_volumes, about_networks = await asyncio.gather(
-        _about_volumes(client, converted, state, {*consent.copy_again, *own}),
-        _about_networks(client, converted, blocks=policy.shares_by_name and not state.workloads),
+        _about_volumes(client, converted, state, consent.copy_again),
+        _about_networks(client, converted, blocks=not state.workloads),
     )
     uncopied = (
         await asyncio.to_thread(_data_of_nodes, converted, state) if with_data and converted.on_every_node else ()
     )
     missing = new_claims(converted, state.claims) - {copy.claim for copy in copies}
     if not any(note.weight is Weight.BLOCKS for note in about_volumes):
-        weight = Weight.BLOCKS if policy.shares_by_name and not state.workloads else Weight.DIFFERENCE
+        weight = Weight.BLOCKS if not state.workloads else Weight.DIFFERENCE
         about_volumes += [_awaited(c, converted, weight) for c in sorted(missing) if (CLAIM, c) in converted.external]
     is_new_project = not (state.workloads or state.claims or (state.saved or state.record).parent)
     if is_new_project and new_claims(converted, ()):
@@ -136,7 +128,7 @@ def holders(records: Iterable[Document], name: str, converted: ConvertedProject)
     for project, namespace, record in records_of(records):
         if project != converted.project and namespace != converted.namespace and not record.original:
             claims = [claim for claim, holder in record.volumes.items() if holder == name]
-            # Legacy (0.3.0): its records name no volumes, but a claim that it has filled is named after its volume.
+            # Stored (0.3.0): its records name no volumes, but a claim that it has filled is named after its volume.
             usual = naming.label(name.removeprefix(f"{project}_"))
             claims += [usual] if not record.volumes and usual in record.filled else []
             yield from (Holder(project, namespace, claim) for claim in claims if argument(claim) == claim)

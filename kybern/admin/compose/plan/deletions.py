@@ -37,7 +37,6 @@ from kybern.admin.compose.load.project import Project
 from kybern.admin.compose.mounted import FOLDER_PREFIX, Mounted, Record
 from kybern.admin.compose.observe import added_by_hand, folder_changes
 from kybern.admin.compose.ownership import COPY, Document, role_of
-from kybern.admin.compose.policy import OLDER, Policy
 from kybern.admin.compose.releases.versions import versions_of
 from kybern.admin.reporting import warning
 from kybern.api.helpers.volume_binding import StorageObject
@@ -76,18 +75,17 @@ def plan_deletion(
     volumes: bool,
     project: Project | None = None,
     facts: Facts | None = None,
-    policy: Policy = OLDER,
     all_data: bool = False,
 ) -> Deletion:
     """Decide what to delete of a whole project. Claims are deleted only with `volumes`.
 
     A claim that a lasting workload outside the project uses is kept. A Job or a single pod only adds to the warning.
-    `kybern compose` deletes only the data that Docker would delete, unless the user asks for `all_data`.
+    Only the data that Docker would delete is deleted, unless the user asks for `all_data`.
 
     Raises UserError if the project's record is damaged, and is not to be deleted.
     """
     facts = facts or Facts("")
-    everything = volumes and (all_data or not policy.deletes_like_compose)
+    everything = volumes and all_data
     state = State(name, owned, {claim: document for (kind, claim), document in owned.items() if kind == CLAIM})
     try:
         mounted = state.mounted()
@@ -124,35 +122,33 @@ def plan_deletion(
         record = msgspec.structs.replace(record, parent=msgspec.structs.replace(original, phase=""))
     if keeps_data or record != Record():
         kept.append(record_name(name))
-    option = _ALL_DATA if policy.deletes_like_compose else "--volumes"
     if staying and volumes:
         remarks.append(_as_in_docker(staying))
     elif staying:
-        way = "--volumes" if len(_removed_by_docker(claims, mounted, project)) == len(claims) else option
+        way = "--volumes" if len(_removed_by_docker(claims, mounted, project)) == len(claims) else _ALL_DATA
         remarks.append(f"Kept, with their data: {', '.join(map(format_name, staying))}. {way} removes them.")
     if folders:
-        remarks.append(f"The next apply uses {', '.join(folders)} again. {option} forgets that, and leaves the files.")
+        remarks.append(
+            f"The next apply uses {', '.join(folders)} again. {_ALL_DATA} forgets that, and leaves the files."
+        )
     remarks += _on_each_node(mounted, mounted.services) if volumes else ()
-    protected, about_routes = _protected(name, owned, option, removes=everything)
+    protected, about_routes = _protected(name, owned, removes=everything)
     kept += protected
     remarks += about_routes
     keeps_data = keeps_data or bool(protected)
     # Keep the stored choices of --https and --no-route-labels. Without them, the next `up` would remove a site, or
     # publish a host that was kept private.
     if (choices := choices_name(name)) in owned and not everything:
-        # Legacy (0.3.0): scripts count on it that `kybern delete` removes the namespace of a project without data.
-        if keeps_data := keeps_data or policy.deletes_like_compose:
-            kept.append(choices)
-            remarks.append(f"Kept: the choices of --https and --no-route-labels. {option} removes them.")
-        else:
-            remarks.append("The choices of --https and --no-route-labels are forgotten; give them to the next apply.")
+        keeps_data = True
+        kept.append(choices)
+        remarks.append(f"Kept: the choices of --https and --no-route-labels. {_ALL_DATA} removes them.")
     doomed = [each for each in owned if each not in kept]
     is_stored = record != Record() and (record != mounted.record or not keeps_data)
     return Deletion(doomed, record if is_stored else None, warnings, remarks, keeps_data, spared)
 
 
 def _protected(
-    project: str, owned: Mapping[ObjectName, Document], option: str, *, removes: bool
+    project: str, owned: Mapping[ObjectName, Document], *, removes: bool
 ) -> tuple[list[ObjectName], list[str]]:
     """Return the Ingresses and Services that stay for the protections added to them by hand, and lines to print.
 
@@ -166,7 +162,7 @@ def _protected(
             remarks.append(warning(f"the next apply creates {format_name(name)} without {added}"))
         else:
             kept.append(name)
-            remarks.append(f"Kept: {format_name(name)}, with what was added by hand: {added}. {option} removes it.")
+            remarks.append(f"Kept: {format_name(name)}, with what was added by hand: {added}. {_ALL_DATA} removes it.")
     return kept, remarks
 
 
@@ -311,7 +307,7 @@ def plan_service_deletion(
             warnings.append(_announce(found.claim, facts))
     removed_services = {*services, *map(naming.label, named)}
     ports = {n: each for n, each in state.owned.items() if n[0] == "Service" and service_of(each) in removed_services}
-    protected, remarks = _protected(state.project, ports, _ALL_DATA, removes=volumes and all_data)
+    protected, remarks = _protected(state.project, ports, removes=volumes and all_data)
     doomed += [name for name in ports if name not in protected]
     for claim in deleted:
         doomed += [

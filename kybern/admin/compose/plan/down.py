@@ -21,7 +21,6 @@ from kybern.admin.compose.execute.records import StoreRecord
 from kybern.admin.compose.ownership import RECORD, role_of
 from kybern.admin.compose.plan.deletions import Deletion
 from kybern.admin.compose.plan.sequence import Operations
-from kybern.admin.compose.policy import COMPOSE, Policy
 from kybern.admin.compose.releases.state_machine import TakenDown
 from kybern.api.records.ingress.ingress_order import width
 
@@ -34,7 +33,6 @@ class DownOptions:
     all_data: bool = False
     # Overrides the pods' termination grace period, in seconds.
     grace: int | None = None
-    policy: Policy = COMPOSE
 
 
 def plan_down(
@@ -45,16 +43,15 @@ def plan_down(
     if state.owned:
         _end_workloads(operations, state, deletion, None, options)
     kept: set[ObjectName] = set()
-    keeps_history = options.policy.deletes_like_compose and deletion.keeps_data
     # Keep the history, so that `--rollback` still works. Many projects are updated with `down` and `up`, and many
     # people type `down` when an update has failed.
-    if keeps_history and not options.volumes:
+    if deletion.keeps_data and not options.volumes:
         operations.note("for a later --rollback", TakenDown(set(state.owned)))
         kept = state.history.needs | {secret_name(state.project, slot) for slot in (*state.history.entries, EARLIER)}
     _delete_rest(operations, state, deletion, kept)
     namespace = ("Namespace", state.namespace)
     if deletion.keeps_data:
-        return Plan(operations.all, ends_project=not keeps_history)
+        return Plan(operations.all)
     if owns_namespace and deletion.spared:
         operations.tell(f"Kept: {format_name(namespace)}, because it holds {format_name(deletion.spared[0])}.")
     elif owns_namespace:
@@ -85,11 +82,9 @@ def _end_workloads(
             operations.add(Delete("no task may start while its service ends", name))
     operations.add(EndOneOffs("their services go", "one-off pods", services, options.grace))
     workloads = [name for name in deletion.doomed if name[0] in WORKLOADS]
-    groups = shutdown.in_stop_order(workloads, shutdown.dependencies(state))
-    for group in groups:
+    for group in shutdown.in_stop_order(workloads, shutdown.dependencies(state)):
         operations.add(*(Delete("", name) for name in group))
-        if options.policy.deletes_like_compose or group is not groups[-1]:
-            operations.add(AwaitStopped("", group, options.grace, is_silent=True))
+        operations.add(AwaitStopped("", group, options.grace, is_silent=True))
 
 
 def _delete_rest(operations: Operations, state: State, deletion: Deletion, kept: Collection[ObjectName]) -> None:

@@ -101,8 +101,7 @@ def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry
     yield from _remove(dict.fromkeys(succeeded, _OUTDATED))
     if switch.changes_at_once:
         yield AwaitProxies("a site changes before its pods")
-    of_workloads = list(_workloads(goal, demands, previous))
-    yield from _summarize_unchanged(of_workloads) if goal.options.policy.is_brief else of_workloads
+    yield from _summarize_unchanged(list(_workloads(goal, demands, previous)))
     deferred = [document for name, document in shared.items() if name in switch.deferred]
     yield from _pass_hosts_on(switch, deferred, goal, demands)
     # Wide Ingresses are deleted before narrow ones, so that an open route never gets a restricted route's requests.
@@ -247,11 +246,10 @@ def _apply(document: Document, goal: Goal, demands: Demands, peers: str = "") ->
     step, kind = demands.steps[name], name[0]
     if not step.changes and (name in demands.stopped or name in demands.stop_first):
         step = Step(Action.CHANGE)
-    is_brief = goal.options.policy.is_brief
     if not step.changes:
         line = f"{format_name(name)} {step.action}"
         if step.action is Action.BORROW or kind != "Namespace":
-            is_detail = is_brief and step.action is Action.KEEP and kind not in WORKLOADS
+            is_detail = step.action is Action.KEEP and kind not in WORKLOADS
             yield Tell("", Detail(line) if is_detail else Unchanged(line))
         return
     cause = _CAUSES[step.action]
@@ -259,5 +257,5 @@ def _apply(document: Document, goal: Goal, demands: Demands, peers: str = "") ->
         yield from lifecycle.delete_and_wait(cause, name)
     # A claim is always applied with force. An import may have created it, and its fields then have another manager.
     force = goal.options.force or kind == CLAIM or step.starts or name in demands.stopped
-    is_detail = is_brief and kind in _SUPPORTING and bool(demands.changed_workloads or goal.scope.idle)
+    is_detail = kind in _SUPPORTING and bool(demands.changed_workloads or goal.scope.idle)
     yield Apply(cause, document, step, force, is_detail, demands.inherited.get(name), peers)

@@ -72,17 +72,16 @@ def before_update(operations: Operations, draft: Draft, goal: Goal, updated: set
         # A backup is optional when the update repairs a failed release and the rollback point has backups already. A
         # broken service's backup hooks fail, and that must not block its repair.
         is_repair = update.is_repair and wanted <= kept.keys()
-        is_required = (options.policy.requires_backups or options.atomic) and not is_repair
         # Services keep writing after a `run` or a failed deploy, so an update backs up even the claims whose older
         # backups stay the rollback point. Only a further `run` skips those.
         done = set(kept) if goal.scope.idle and update.follows_run else set()
-        operations.add(*back_up(converted, updated, state, is_required=is_required, done=done))
+        operations.add(*back_up(converted, updated, state, is_required=not is_repair, done=done))
         if older := sorted((wanted - done) & kept.keys()):
             event = "`run` first had a new image" if update.follows_run else "the last update, which has not succeeded"
             operations.tell(f"--rollback --with-data restores {several(older)} to before {event}.")
     exact = None
     if (revision := operations.history.entries[update.slot].revision) is not None:
-        exact = _pin_images(revision, draft.pins, _services_to_pin(draft, converted, updated))
+        exact = _pin_images(revision, draft.pins, updated)
     noted = BackupsNoted(update.slot, update.backups, exact)
     if wanted:
         operations.add(NoteBackups("for --rollback", noted))
@@ -90,17 +89,6 @@ def before_update(operations: Operations, draft: Draft, goal: Goal, updated: set
         operations.note("for --rollback", noted)
     if is_run and wanted and not kept:
         operations.add(TakeFingerprints("to tell whether the command changes them", sorted(wanted)))
-
-
-def _services_to_pin(draft: Draft, converted: ConvertedProject, updated: Collection[str]) -> Collection[str]:
-    """Return the services whose old images must be recorded with digests, so that a rollback gets the same images.
-
-    `kybern apply --compose` needs a digest only where the tag stays the same, and so is about to mean another image.
-    """
-    if draft.pins.policy.pins_images:
-        return updated
-    images = images_of(each.document for each in converted.workloads)
-    return [name for name in updated if images[name].partition("@")[0] == draft.pins.named.get(name)]
 
 
 def _pin_images(revision: Revision, pins: Pins, updated: Collection[str]) -> Revision:

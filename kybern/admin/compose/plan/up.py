@@ -30,9 +30,8 @@ from kybern.admin.compose.cluster.rollout import pending
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.https.ingresses import with_maintenance_of
-from kybern.admin.compose.draft import older_versions, partial_apply
+from kybern.admin.compose.draft import partial_apply, support
 from kybern.admin.compose.draft.draft import Draft
-from kybern.admin.compose.draft.options import ApplyOptions
 from kybern.admin.compose.execute.base import Plan
 from kybern.admin.compose.execute.data import Fill, NoteFiles, SendFiles
 from kybern.admin.compose.execute.records import ForgetSavedRecord, NameImages
@@ -88,13 +87,11 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     if uploaded:
         operations.add(NameImages("a dry run does not build", uploaded))
     record = record_of(goal, without_idle, pins)
-    rules = max(
-        record.rules, older_versions.rules_needed(without_idle, record, converts_anew=draft.converts_anew(without_idle))
-    )
+    rules = max(record.rules, support.rules_needed(without_idle, converts_anew=draft.converts_anew(without_idle)))
     record = structs.replace(record, rules=rules, run_images=record.run_images | run_only_images)
     record = rename_or_copy.take_data(operations, goal, demands, record)
     record = copy_data(operations, goal, seen, record)
-    self_reverting = auto_rollback_services(draft.project, goal.options)
+    self_reverting = auto_rollback_services(draft.project)
     if (goal.options.atomic or self_reverting) and not scope.idle:
         operations.add(*untouched.before_update(goal, updated, operations.history))
 
@@ -138,7 +135,7 @@ def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp])
     changed -= {name_of(each) for each in goal.converted.shared if _only_switches_maintenance(each, goal.state)}
     current = goal.state.history.current
     is_edited = any(name not in stamps or stamps[name].source != old.source for name, old in current.stamps.items())
-    # Legacy (0.6.0): later versions generate other policies from the same file, and other Services than 0.4.0. That
+    # Stored (0.6.0): later versions generate other policies from the same file, and other Services than 0.4.0. That
     # must not count as a deploy, which would overwrite `previous`.
     if not is_edited:
         changed = {name for name in changed if name[0] != POLICY}
@@ -226,9 +223,7 @@ def _short(image: str) -> str:
     return f"{name}@{digest[:12]}" if digest else name
 
 
-def auto_rollback_services(project: Project, options: ApplyOptions) -> set[str]:
-    """Return the DNS labels of the services with `failure_action: rollback`, if the command honours that setting."""
-    if not options.policy.honours_failure_action:
-        return set()
+def auto_rollback_services(project: Project) -> set[str]:
+    """Return the DNS labels of the services with `failure_action: rollback`."""
     settings = {name: fields_of(project, name).section("deploy").section("update_config") for name in project.services}
     return {naming.label(name) for name, update in settings.items() if update.text("failure_action") == "rollback"}

@@ -25,7 +25,6 @@ from kybern.admin.compose.plan import deletions
 from kybern.admin.compose.plan.down import DownOptions, plan_down, plan_removal
 from kybern.admin.compose.plan.guards import deleted_claims
 from kybern.admin.compose.plan.lifecycle import plan_restart, plan_start, plan_stop
-from kybern.admin.compose.policy import OLDER, Policy
 from kybern.admin.compose.verbs import service_selection
 from kybern.admin.compose.verbs.namesakes import check_origin
 from kybern.admin.compose.verbs.scope import Scope
@@ -106,16 +105,6 @@ class Lifecycle:
                 "longer in the file. `kybern compose --profile '*' down --remove-orphans` removes everything."
             )
 
-    async def delete(self, project: Project | None, *, volumes: bool, policy: Policy = OLDER) -> None:
-        """Remove all of the project's services, whether or not the file still has them."""
-        all_data = volumes and not policy.deletes_like_compose
-        flags = _given({"--volumes": volumes, "--all-data": all_data, "--remove-orphans": True})
-        async with self._session(Scope((), project).command("down", *flags)) as session:
-            await check_origin(session, project, deletes_data=volumes)
-            state = await read_state(session.client)
-            options = DownOptions(volumes, policy=policy)
-            await session.execute(await _plan_down(session.client, state, project, options), state)
-
     async def remove(self, scope: Scope, *, stop: bool = False) -> None:
         """Remove those services of the scope that are stopped or have ended. Unlike `down`, leave their dependents."""
         async with self._session(scope.command("rm", *_given({"--stop": stop}))) as session:
@@ -172,11 +161,10 @@ async def _plan_down(client: ProjectClient, state: State, project: Project | Non
         volumes=options.volumes,
         project=project,
         facts=await fact_reader.gather_live(client.api, client.namespace) if state.owned else None,
-        policy=options.policy,
         all_data=options.all_data,
     )
     if deletion.keeps_data:
-        recovered = options.policy.deletes_like_compose and await has_recovered(client, state)
+        recovered = await has_recovered(client, state)
         return plan_down(state, deletion, options, owns_namespace=False, has_recovered=recovered)
     try:
         namespace = await client.find(("Namespace", client.namespace))

@@ -114,7 +114,7 @@ class Preparer:
         else:
             state = await parents.with_originals_tasks(client, state)
         salts = (stamp.salt for entry in state.history.entries.values() for stamp in entry.stamps.values())
-        settings = replace(settings, policy=options.policy, salt=next(filter(None, salts), secrets.token_hex(16)))
+        settings = replace(settings, salt=next(filter(None, salts), secrets.token_hex(16)))
         settings = renames.on_top_of(settings, state, project, options.renames)
         converted = convert(project, settings, namespace)
         if inheritance is None:
@@ -137,7 +137,7 @@ class Preparer:
         digests = cluster_images.last_digests(converted, state.workloads, pushed)
         self._pushed = {image.digest: image.platforms for image in pushed}
         running = registry_images.running_pins(state.workloads, reading.pods or ())
-        pins = Pins(dict(state.record.images), images_of(state.workloads), running, options.policy)
+        pins = Pins(dict(state.record.images), images_of(state.workloads), running)
         return Draft(project, settings, namespace, converted, state, scope, pins, digests, inheritance)
 
     def goal(self, draft: Draft) -> Goal:
@@ -177,7 +177,7 @@ class Preparer:
         await self.send_logins(draft)
         if options.pull == "always":
             await self.pull(draft, ("IfNotPresent", "Always"))
-        elif options.policy.pins_images and not options.pull:
+        elif not options.pull:
             await self.pull(draft, ("Always",))
         # A service whose data is copied from this computer keeps the image with which Docker has written that data.
         if (claims := [copy.claim for copy in copies if copy.is_data]) and docker_builds.has_docker():
@@ -219,8 +219,7 @@ class Preparer:
         """
         client, state = self._client, reading.state
         if not self._options.dry_run and not state.workloads and (leaving := being_deleted(state)):
-            # `kybern delete` returns before the pods have stopped, and the claims and the namespace are deleted only
-            # then.
+            # Claims and the namespace outlast `down` for as long as their finalizers hold them.
             for name in leaving:
                 await Rollout(client, self._options.timeout, self._session.progress).wait_until_gone(name)
             state = (reading := await self.read(client)).state

@@ -100,7 +100,7 @@ async def after_failure(session: Session, goal: Goal, error: RolloutError, *, is
         return "--rollback returns to the previous apply"
     session.line(f"{error}: rolling back to the previous apply")
     asked = goal.options
-    options = ApplyOptions(force=asked.force, timeout=asked.timeout, wait=True, like_up=asked.like_up, backup=False)
+    options = ApplyOptions(force=asked.force, timeout=asked.timeout, wait=True, backup=False)
     session.command, session.commit = options.command(is_rollback=True), ""
     try:
         await roll_back(session, options, proof)

@@ -70,10 +70,9 @@ class Applier:
     async def apply(self, project: Project, settings: ConvertOptions, namespace: str = "") -> ConvertedProject:
         """Make the cluster run the project, and return its final manifests. `namespace` is as for `convert`."""
         options = self._options
-        all_notes = options.all_notes or not options.policy.is_brief
         if settings.build and not options.dry_run and any(each.get("build") for each in project.services.values()):
             docker_builds.examine_builder()
-        session = self._session(options.command(), all_notes=all_notes)
+        session = self._session(options.command(), all_notes=options.all_notes)
         preparer = Preparer(session, options)
         async with session.reading(preparer.read) as reading, AsyncExitStack() as stack:
             if options.parent is not None:
@@ -94,7 +93,7 @@ class Applier:
             try:
                 await session.execute(plan, goal.state, is_last=True)
             except RolloutError as error:
-                is_asked = options.atomic or error.service in auto_rollback_services(project, options)
+                is_asked = options.atomic or error.service in auto_rollback_services(project)
                 if advice := await rollback.after_failure(session, goal, error, is_asked=is_asked):
                     error.hint = "; ".join(filter(None, (error.hint, advice)))
                 raise

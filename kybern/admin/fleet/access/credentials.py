@@ -21,7 +21,6 @@ import msgspec
 import yaml
 
 from kybern.admin.fleet.access.masters import access_options
-from kybern.admin.fleet.connection import calling
 from kybern.admin.fleet.connection.shell import HostError, Shell
 from kybern.admin.fleet.planning.inventory import Inventory
 from kybern.admin.reporting import Report
@@ -71,10 +70,7 @@ async def laptop_token(
 
 async def _token_from(master: Shell, cluster: str, present: str, report: Report, *, job: bool) -> str:
     """Check this computer's token on one master, add or renew its user if needed, and return the token to use."""
-    if (cluster_users := await users(master, cluster)) is None:
-        if not present:
-            report("This computer gets the shared key. After an upgrade, `kybern cluster up` gives it its own.")
-        return present
+    cluster_users = await users(master, cluster)
     claims = claims_of(present)
     user = next((user for user in cluster_users if claims is not None and user.uid == claims.uid), None)
     if claims is None or user is None:
@@ -90,14 +86,12 @@ async def _token_from(master: Shell, cluster: str, present: str, report: Report,
     return await _issue(master, cluster, "renew", user.name)
 
 
-async def users(master: Shell, cluster: str) -> list[User] | None:
-    """List the cluster's users, among them the shared key. Return None if the master's version has no users.
+async def users(master: Shell, cluster: str) -> list[User]:
+    """List the cluster's users, among them the shared key.
 
     Raises:
         HostError: when the master does not list them.
     """
-    if not await calling.abilities(master, "users"):
-        return None
     output = await master.ask(_command(master, cluster, "list", "--output=json"))
     try:
         return msgspec.json.decode(output, type=list[User])
@@ -125,10 +119,7 @@ async def revoke_machine(master: Shell, cluster: str, name: str, report: Report)
     """Revoke a removed machine's certificates. A failure is reported, and does not stop the removal."""
     command = _command(master, cluster, "remove", "--machine", "--gone", "--yes", name)
     try:
-        if await calling.abilities(master, "users"):
-            output, problem = await master.ask(command), ""
-        else:
-            output, problem = "", f"The version on {master.name} cannot revoke certificates."
+        output, problem = await master.ask(command), ""
     except HostError as error:
         output, problem = "", str(error)
     for line in (problem or output).splitlines():

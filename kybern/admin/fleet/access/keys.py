@@ -17,7 +17,7 @@ from kybern.admin.saved_keys import Keys
 async def save(master: Shell, inventory: Inventory, kubeconfigs: Sequence[Path], report: Report) -> None:
     """Save the encryption keys and the backups' password. A failure is a warning, and the next run tries again."""
     try:
-        if not await calling.abilities(master, "keys"):
+        if not await calling.has_keys(master):
             report(f"The version on {master.name} cannot hand over its keys, so `kybern cluster upgrade` saves them.")
             return
         keys = await calling.ask(master, "keys", Keys, masters.own_context(master, inventory))
@@ -33,7 +33,7 @@ async def until_encrypted(master: Shell, inventory: Inventory, kubeconfigs: Sequ
     Raises:
         HostError: when the masters do not finish that.
     """
-    if await calling.abilities(master, "keys"):
+    if await calling.has_keys(master):
         await save(master, inventory, kubeconfigs, report)
         if await calling.ask(master, "until-encrypted", bool):
             report("The Secrets are encrypted, in the store and in the masters' snapshots.")

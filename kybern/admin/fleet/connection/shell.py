@@ -49,10 +49,6 @@ _MAX_SILENCE = 20.0
 _MAX_LINE_LENGTH = 1 << 30
 _ERROR_LINES = 8
 _ARCHIVE_FOLLOWS = "kybern-archive"
-# The script is read at import, because `kybern upgrade` replaces its own installation before it upgrades the others.
-# Legacy (0.2.0): that version's `kybern upgrade` reads the new version's script, which must therefore keep its path and
-# options.
-_RUNNER = (Path(__file__).parents[3] / "fleet" / "run.sh").read_bytes()
 # The remote command, which unpacks the archive and runs it. It first skips its input up to `_ARCHIVE_FOLLOWS`, since
 # the password is still there if sudo has not asked for it. gzip detects a truncated archive, so that no part of it
 # runs. The folder with more room is used, because /tmp may be too small for pip, and /var/tmp may be on a full disk. If
@@ -123,7 +119,11 @@ class Shell:
         """
         mark = f"kybern-{secrets.token_hex(8)}"
         options = f"MARK={mark} MODE={'change' if changes else 'ask'} PATIENCE={patience}\n"
-        runner_files = {"run.sh": _RUNNER, "options": options.encode(), "script.sh": script.encode()}
+        runner_files = {
+            "run.sh": resource("connection/run.sh"),
+            "options": options.encode(),
+            "script.sh": script.encode(),
+        }
         data = f"{self.password}\n{_ARCHIVE_FOLLOWS}\n".encode() + _archive({**(files or {}), **runner_files})
         begun, last_lines = False, list[str]()
         async with self._started(self._as_root(["sh", "-c", _UNPACK]), data) as output:

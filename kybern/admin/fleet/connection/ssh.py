@@ -1,6 +1,6 @@
 """Connects to machines with the system's `ssh`, so that the user's configuration, agent and jump hosts apply.
 
-`session.connect` calls `connect` at the start of a `kybern cluster` command, and `kybern upgrade` calls it on a master.
+`session.connect` calls `connect` at the start of a `kybern cluster` command.
 The result has a `Shell` for each machine, which runs scripts there as root.
 
 Each machine gets one connection, which all scripts share, so ssh and sudo prompt only once. The connection ends with

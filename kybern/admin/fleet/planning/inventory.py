@@ -37,7 +37,7 @@ MASTER = "master"
 NODE = "node"
 DAEMON_FIELDS = ("authentication", "audit_policy", "proxy_ports")
 _HEADING = "# `kybern cluster up` makes the machines match this file. It holds no secrets.\n"
-# Legacy (0.2.0): its clients refuse a field that they do not know, so `id` and `revision` are kept in a comment.
+# `id` and `revision` are not for people to edit, so they are kept in a comment.
 _STAMP = "# kybern-record: id={id} revision={revision}"
 _STAMP_LINE = re.compile(r"^# kybern-record:(.*?)(?:\r\n|\n|\Z)", re.MULTILINE)
 
@@ -195,7 +195,7 @@ def parse(data: bytes) -> Inventory:
 def _with_stamp(inventory: Inventory, text: str) -> Inventory:
     """Add the id and the revision from the file's `kybern-record` comment, unless the file has an `id` field.
 
-    Legacy (0.3.0): its clients write both as fields and leave the comment unchanged, so fields are newer than it.
+    Stored (0.3.0): its clients write both as fields and leave the comment unchanged, so fields are newer than it.
     """
     if inventory.id or not (stamps := _STAMP_LINE.findall(text.removeprefix("\ufeff"))):
         return inventory

@@ -39,8 +39,6 @@ class Replaced(Frozen):
     # then is this value stale in a file without a revision. Such files come from scripts that generate the file for
     # every run. Among them, the file that is applied last wins, also over `kybern config set`.
     by_newer_file: bool = False
-    # Legacy (0.3.0): its clients read this field, which is the inverse of `by_newer_file`.
-    by_unnumbered_file: bool = False
 
 
 class Record(Frozen):
@@ -129,7 +127,7 @@ def after_up(
             is_wanted, is_from_file = (at in of and _same(of[at], values[at]) for of in map(_values, (wanted, loaded)))
             is_from_unnumbered_file = is_from_file and not loaded.revision
             is_newer = is_wanted and not is_from_unnumbered_file
-            replaced.append(Replaced(at, value, revision, by_newer_file=is_newer, by_unnumbered_file=not is_newer))
+            replaced.append(Replaced(at, value, revision, by_newer_file=is_newer))
     # Colleagues may use different ssh destinations for one machine, which does not count as a change.
     hosts = record.hosts | {
         name: host

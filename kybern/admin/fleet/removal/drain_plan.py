@@ -15,12 +15,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from kybern.admin.fleet.access import masters
-from kybern.admin.fleet.connection import calling
 from kybern.admin.fleet.connection.shell import HostError, Shell
 from kybern.admin.fleet.planning.inventory import Inventory
 from kybern.admin.fleet.removal import volumes
 from kybern.admin.fleet.removal.volumes import Storage
-from kybern.admin.host.calls import Ability
 from kybern.admin.reporting import Report
 from kybern.api.records.backups.volume_transfers import transfer_of
 from kybern.document import Document
@@ -35,8 +33,6 @@ class DrainPlan:
     machine: Shell
     master: Shell
     inventory: Inventory
-    # The machine may run an older version than this client.
-    abilities: frozenset[Ability]
     drains: bool
     moves: bool
     # The lines that are shown before the user is asked to confirm.
@@ -52,7 +48,7 @@ class DrainPlan:
         """
         name = self.machine.name
         # The drain comes first, because a move stops pods without regard to their disruption budgets.
-        if self.drains and "drain-only" in self.abilities:
+        if self.drains:
             report(f"{name}: moving its pods")
             await self.machine.change("kybern reset --drain-only", report, verbose=True)
         if self.moves:
@@ -63,7 +59,6 @@ class DrainPlan:
         if self.drains:
             require_other_copies(name, storage.last_copies(name))
             _require_no_transfer(name, storage)
-        _require_kept(name, storage, self.abilities)
         if not (unmoved := storage.describe(name, datetime.now(UTC), paths=True)):
             return []
         return [
@@ -71,20 +66,6 @@ class DrainPlan:
             *unmoved,
             f"To use them again, add {name} to the cluster again, or copy their files with `kybern volume import`.",
         ]
-
-    @property
-    def reset_command(self) -> str:
-        """The `kybern reset` command line for the machine.
-
-        The command keeps the volumes even if the API knows of none, because a folder may hold the last copy of some
-        data.
-        """
-        words = ["kybern", "reset", "--yes"]
-        if not self.drains or "drain-only" in self.abilities:
-            words.append("--no-drain")
-        if "keep-volumes" in self.abilities:
-            words.append("--keep-volumes")
-        return " ".join(words)
 
 
 async def plan(machine: Shell, master: Shell, inventory: Inventory, *, drain: bool) -> DrainPlan:
@@ -94,9 +75,6 @@ async def plan(machine: Shell, master: Shell, inventory: Inventory, *, drain: bo
         UserError: when the volumes cannot be listed, or the machine must stay for the sake of a volume.
     """
     name = machine.name
-    abilities = await calling.abilities(machine, "reset", "drain-only", "keep-volumes")
-    if "reset" not in abilities:
-        raise UserError(f"the version of Kybern on {name} cannot reset it", "run `kybern cluster upgrade` first")
     storage = await volumes.read_storage(master, inventory)
     if drain:
         require_other_copies(name, storage.last_copies(name))
@@ -105,10 +83,9 @@ async def plan(machine: Shell, master: Shell, inventory: Inventory, *, drain: bo
     if moves:
         heading = "These volumes will be moved while their pods are stopped. What cannot be moved stays on its disk:"
     else:
-        _require_kept(name, storage, abilities)
         reason = "A move needs a backup destination, and the cluster has none" if drain else "--no-drain moves nothing"
         heading = f"{reason}. These volumes will stay on its disk, and their pods cannot start:"
-    return DrainPlan(machine, master, inventory, abilities, drain, moves, [heading, *claims] if claims else [])
+    return DrainPlan(machine, master, inventory, drain, moves, [heading, *claims] if claims else [])
 
 
 async def warning_of_loss(name: str, master: Shell, inventory: Inventory) -> list[str]:
@@ -138,13 +115,3 @@ def _require_no_transfer(name: str, storage: Storage) -> None:
         if transfer is not None and not transfer.ended and (volume.name in at_stake or transfer.target.node == name):
             problem = f"{name} stays in the cluster, because volume {volume.name} is being moved or restored"
             raise UserError(problem, "run this again when that has ended")
-
-
-def _require_kept(name: str, storage: Storage, abilities: frozenset[Ability]) -> None:
-    """Raise UserError if the machine has volumes, and its version of `kybern reset` cannot keep them."""
-    if "keep-volumes" not in abilities and (claims := storage.describe(name, datetime.now(UTC))):
-        listed = ", ".join(claim.strip() for claim in claims)
-        raise UserError(
-            f"{name} stays in the cluster, because its version of Kybern would delete {listed}",
-            "run `kybern cluster upgrade` first, or move these claims with `kybern volume move`",
-        )

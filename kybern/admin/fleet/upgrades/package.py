@@ -45,7 +45,6 @@ class Wheel:
 
     def upgrade_notes(self) -> bytes:
         """Return the wheel's copy of deploy/upgrade-notes.yaml."""
-        # Legacy (0.4.0): its wheel has no such file, so the result is empty.
         with zipfile.ZipFile(io.BytesIO(self.data)) as archive:
             names = (name for name in archive.namelist() if name.endswith("/share/kybern/upgrade-notes.yaml"))
             return next(map(archive.read, names), b"")

@@ -1,7 +1,7 @@
-"""Upgrades machines one after the other: for `kybern upgrade` on a master, and for `kybern cluster upgrade`.
+"""Upgrades machines one after the other, for `kybern cluster upgrade` and `kybern upgrade --here`.
 
-Both commands call `require_health` and then `upgrade`, with the masters first. In between, `kybern cluster upgrade`
-calls `take_snapshot`, so that a downgrade has a snapshot of the store, which is Kybern's replacement for etcd.
+`kybern cluster upgrade` calls `require_health`, `take_snapshot` and then `upgrade`, with the masters first. The
+snapshot is for a downgrade.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def require_health(status: ClusterStatus, command: str, interrupted: Collection[
 
 
 async def take_snapshot(master: Shell, report: Report) -> None:
-    """Save a snapshot of the store on a master of any version, and delete all but the newest of these snapshots.
+    """Save a snapshot of the store on a master, and delete all but the newest of these snapshots.
 
     Raises:
         UserError: when it cannot be saved.

@@ -109,31 +109,24 @@ def _wrapped(text: str) -> list[str]:
 
 
 def met_by_versions(versions: Sequence[str]) -> Met:
-    """Evaluate the conditions on the oldest of the machines' versions, such as `before-0.4`. Pure."""
+    """Evaluate the conditions on the oldest of the machines' versions, such as `before-0.7`. Pure."""
     if not all(versions):
         return {"never": []}
     oldest = min(tuple(map(int, re.findall(r"\d+", each.partition("+")[0]))) for each in versions)
-    # Legacy (0.2.0): two releases have that number, and this commit is the earlier one.
-    is_early = oldest < (0, 2) or any(each.startswith("0.2.0+g240dd752") for each in versions)
-    holds = {f"before-0.{minor}": oldest < (0, minor) for minor in range(2, oldest[1] + 10)}
-    return _of_cluster({**holds, "before-late-0.2": is_early, "never": False})
+    holds = {f"before-0.{minor}": oldest < (0, minor) for minor in range(oldest[1] + 10)}
+    return _of_cluster({**holds, "never": False})
 
 
 def met_by_settings(settings: Mapping[str, Any]) -> Met:
-    """Evaluate the conditions on a cluster's settings, which may be of any version. Pure."""
+    """Evaluate the conditions on a cluster's settings. Pure."""
     destination = settings.get("volume_backup", {}).get("destination", "")
     return _of_cluster(
         {
             "backups": destination,
-            "backups-to-directory": destination.startswith("/"),
             "cloud-provider": settings.get("cloud_provider"),
-            "public-addresses": settings.get("public_addresses", "undecided") != "undecided",
-            "image-retention": "image_keep_last" in settings,
-            "reboot-window": settings.get("reboots", {}).get("hours"),
             "acme": settings.get("acme", {}).get("email"),
             "auto-transport": settings.get("pod_transport", "auto") == "auto",
             "redirect-everywhere": settings.get("ingress", {}).get("redirect_to_https"),
-            "alerts": settings.get("alerts", {}).get("secret"),
         }
     )
 
@@ -189,10 +182,6 @@ async def describe_for_cluster(
             if is_needed
             else dict.fromkeys(compose_conditions.CONDITIONS, ())
         )
-    for name in upgrade_conditions.OF_MACHINE:
-        having = [shell.name for shell, each in zip(members, machines, strict=True) if each and name in each.holds]
-        if having or all(machines):
-            met[name] = having
     # This computer's manual has only the notes of its own version.
     page = own_page if wheel.version == version() else f"{PAGE} of {wheel.version}"
     return [*describe(notes, met, page), *warnings]

@@ -12,11 +12,6 @@ NOT_READY = wellknown.TAINT_NOT_READY
 UNREACHABLE = wellknown.TAINT_UNREACHABLE
 # Seconds for which pods tolerate these two taints unless they, or the configuration, say otherwise.
 DEFAULT_SECONDS = 300
-# Legacy (0.1.0): pods that carry its default tolerations are treated as having the current default.
-LEGACY_SECONDS = {NOT_READY: (60,), UNREACHABLE: (0, 60)}
-# Admission sets this annotation on a pod that itself asks for one of the `LEGACY_SECONDS`, so that the value is not
-# mistaken for an old default.
-EXPLICIT_ANNOTATION = "kybern.io/explicit-tolerations"
 # A pod condition: True while a stateless replica on a failed node is being replaced, False just after the node is back.
 FAILOVER_CONDITION = "kybern.io/Failover"
 # The reason of the event that says why a pod on a failed node is not replaced early.

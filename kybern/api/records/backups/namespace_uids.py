@@ -33,6 +33,6 @@ def belongs(uid: str, uids: Collection[str] | None) -> bool:
 
     If `uids` is None, any data belongs to it.
 
-    Legacy (0.3.0): its data has no UID, and belongs to whichever namespace has the name.
+    Stored (0.3.0): its data has no UID, and belongs to whichever namespace has the name.
     """
     return not uid or uids is None or uid in uids

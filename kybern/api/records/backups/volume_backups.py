@@ -101,7 +101,7 @@ class Backup(Record, frozen=True):
     access_modes: tuple[str, ...] = ()
     claim_uid: str = ""
     # The id of the cluster that made it, and whether that is the cluster that lists it.
-    # Legacy (0.2.0): its backups name no cluster, and have the sequence number 0.
+    # Stored (0.2.0): its backups name no cluster, and have the sequence number 0.
     cluster: str = ""
     own: bool = False
     # The backup's number in its repository. A later backup has a higher number, whatever the clocks say.
@@ -114,7 +114,7 @@ class Backup(Record, frozen=True):
     # The snapshot's tags of the form `key=value`.
     tags: dict[str, str] = {}
     # Whether the backup holds the files as they were at one moment. None means unknown.
-    # Legacy (0.3.0): its agents do not say whether a backup is consistent.
+    # Stored (0.3.0): its agents do not say whether a backup is consistent.
     consistent: bool | None = None
     # The other claims that were backed up together with it, and a random id that all those backups share.
     together: tuple[str, ...] = ()
@@ -135,7 +135,7 @@ class Backup(Record, frozen=True):
     @property
     def origin(self) -> str:
         """A name for the cluster that made the backup, as in "from this cluster"."""
-        # Legacy (0.2.0): names the origin of a backup that names no cluster.
+        # Stored (0.2.0): names the origin of a backup that names no cluster.
         return "this cluster" if self.own else f"cluster {self.cluster}" if self.cluster else "version 0.2.0"
 
     @property
@@ -193,7 +193,7 @@ def pods_using(claim: Object, pods: Iterable[Pod]) -> list[Pod]:
 def flag_earlier(backups: Iterable[Backup], uids: Collection[str] | None) -> list[Backup]:
     """Return the backups oldest first, with `earlier` set on those of another namespace than that with lineage `uids`.
 
-    Legacy (0.3.0): its backups have no namespace UID. They get the UID from another backup of their claim, or else from
+    Stored (0.3.0): its backups have no namespace UID. They get the UID from another backup of their claim, or else from
     the next backup that has one. Otherwise a new namespace of the same name would own them, and a restore would prefer
     them to their claim's newer backups.
     """

@@ -41,7 +41,6 @@ REQUEST_REVISION = "backup.kybern.io/request-revision"
 # The user who has made the request, if that is a tenant. The API server writes it.
 REQUEST_TENANT = "backup.kybern.io/request-tenant"
 # The `Hints` of the request.
-# Legacy (0.3.0): its masters refuse a request with unknown fields, so the hints have an annotation of their own.
 REQUEST_HINTS = "backup.kybern.io/request-hints"
 RESULT = "backup.kybern.io/result"
 # Marks a claim that was created, with a hold, for a restore or import. The claim is deleted if that fails.
@@ -96,7 +95,6 @@ class Request(Record, frozen=True, forbid_unknown_fields=True):
     # Convert: the replicated class whose parameters the volume gets.
     storage_class: _Name = ""
     # Move: the class that claim and volume get.
-    # Legacy (0.4.0): its masters refuse this field, and would ignore `storage_class`.
     to_class: _Name = ""
 
 
@@ -136,10 +134,7 @@ class Result(Record, frozen=True):
 
 
 class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A node's answer to the upload of a piece of an import's archive.
-
-    Legacy (0.3.0): its masters and agents leave it empty, so the import begins with the first byte.
-    """
+    """A node's answer to the upload of a piece of an import's archive."""
 
     # Set only before the first byte is sent: how many bytes the node has kept of the claim's interrupted import, and
     # the key with which to compute their `kybern.formats.checksums.Checksum`.

@@ -126,7 +126,7 @@ class Deploy(Frozen, omit_defaults=True):
     # The number of the deploy that first applied the same manifests as this one. It is 0 if this one applies none.
     revision: int = 0
     # Set only by a command that applies the Compose file.
-    # Legacy (0.5.0): that version records no origin, and drops the origins of other deploys when it writes the journal.
+    # Stored (0.5.0): that version records no origin.
     origin: Origin | None = None
 
 

@@ -29,7 +29,7 @@ class ImageFacts(Frozen, rename="camel", omit_defaults=True):
     volumes: Annotated[tuple[_Path, ...], Meta(max_length=MAX_VOLUMES)] = ()
     ports: Annotated[tuple[_Port, ...], Meta(max_length=MAX_PORTS)] = ()
     has_health_check: bool = False
-    # The image's digest in its registry. Legacy (0.3.0): its agents report none.
+    # The image's digest in its registry.
     digest: Annotated[str, Meta(max_length=MAX_DIGEST_LENGTH)] = ""
 
 
@@ -37,8 +37,6 @@ class ImagePlatform(Frozen, omit_defaults=True):
     """The platforms of the image and of the node, which decide whether the node can run the image.
 
     These fields are in the same message as the `ImageFacts`, but are not recorded on any workload.
-
-    Legacy (0.5.0): its agents report none of this.
     """
 
     # The platform of the image variant that the node has pulled, such as `linux/arm64`.

@@ -103,7 +103,7 @@ def published_policies(objects: Collection[_Object]) -> Iterator[Document]:
 def lacking(objects: Collection[_Object]) -> list[Document]:
     """Return the default policies that the projects among the objects of one namespace lack.
 
-    Legacy (0.6.0): it made none.
+    Stored (0.6.0): it made none.
     """
     workloads, wanted = _workloads(objects), []
     for project, workload in {project_of(each): each for each in workloads}.items():

@@ -78,7 +78,7 @@ def is_current(registration: str, uid: str, claim: Claim | None) -> bool:
     A later generation than the Node's is accepted too: either the caller's cache lags behind, or the store was
     restored.
 
-    Legacy (0.2.0): its agents send no registration, and neither do kubelets.
+    Kubelets send no registration.
     """
     if not registration or claim is None:
         return registration != UNREGISTERED

@@ -41,11 +41,10 @@ class RevocationStatus(View):
     members: tuple[str, ...]
     # The revocations that each answering master enforces.
     enforced: dict[str, dict[str, str]]
-    # The masters that do not answer, and those whose version knows no revocations.
+    # The masters that do not answer.
     silent: tuple[str, ...]
-    outdated: tuple[str, ...]
-    # The masters that refuse the credentials that a removed user has made.
-    # Legacy (0.3.0): its masters neither refuse them nor send this field.
+    # Legacy (0.6.0): its clients require the first field, and warn of each master that is not in the second.
+    outdated: tuple[str, ...] = ()
     know_makers: tuple[str, ...] = ()
 
 

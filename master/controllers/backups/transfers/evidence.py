@@ -32,8 +32,7 @@ class Seen(Enum):
     UNCONFIRMED = auto()
     # The directory is or was in effect as a volume's data.
     CONFIRMED = auto()
-    # The directory exists, but the agent that inspects it, or the one that filled it, is too old to say whether it is
-    # confirmed.
+    # The directory exists. Stored (0.2.0): its agents did not note whether it is confirmed.
     PRESENT = auto()
 
     @property

@@ -19,7 +19,6 @@ waited for.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
@@ -45,7 +44,7 @@ from kybern.formatting import argument
 from kybern.key import Key
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups import volume_location
-from master.controllers.backups.agents import AgentTooOldError, ask_node
+from master.controllers.backups.agents import ask_node
 from master.controllers.backups.backup import Backups, message_of
 from master.controllers.backups.transfers import placement, tenancy
 from master.controllers.backups.transfers.sources import Sources
@@ -251,17 +250,10 @@ class Transfers:
         The node may refuse the transfer, which raises BackupError.
         """
         step = pb.VolumeRequest(step=Step.FORECAST, directory=directory, snapshot=snapshot, size=size)
-        try:
-            response = await ask_node(self._backups.ask, part.node, step)
-            # If the size of the files is unknown, they are assumed to be no larger than their claim.
-            is_harmless = snapshot is None and size is None and response.spare_bytes > requested(part.claim)
-            warnings = [] if is_harmless else list(response.warnings)
-        except AgentTooOldError:
-            # Legacy (0.3.0): its agents purge the oldest entries, whichever those are.
-            warnings = []
-            with contextlib.suppress(AgentTooOldError):
-                if (await self._ask(part.node, Step.LIST_TRASH, directory)).trash:
-                    warnings = ["its agent is too old to say what this pushes out of the trash, or to hold newer files"]
+        response = await ask_node(self._backups.ask, part.node, step)
+        # If the size of the files is unknown, they are assumed to be no larger than their claim.
+        is_harmless = snapshot is None and size is None and response.spare_bytes > requested(part.claim)
+        warnings = [] if is_harmless else list(response.warnings)
         return [f"on node {part.node.name}, {warning}" for warning in warnings]
 
     async def _copy_all(self, parts: Sequence[_Part], homes: Mapping[str, Node], verb: str, progress: Progress) -> None:
@@ -392,9 +384,8 @@ class Transfers:
         self._check_pods(part.claim)
         if reason := (await self._ask(home, Step.INSPECT, message_of(old))).missing:
             raise BackupError(f"the volume's data is missing: {old.path} on node {home.name} {reason}")
-        for node in (home, part.node):
-            if not (await self._ask(node, Step.INSPECT, message_of(old))).has_digests:
-                raise BackupError(f"the agent of node {node.name} cannot compare a copy with its original: upgrade it")
+        # The target must answer before the pods are stopped.
+        await self._ask(part.node, Step.INSPECT, message_of(old))
         await self._sources.prepare_move(part.claim, home, part.node)
 
     async def _copy(self, part: _Part, home: Node, progress: Progress) -> None:

@@ -63,7 +63,7 @@ from master.controllers.backups.agents import ask_node
 from master.controllers.backups.backup import Backups, message_of
 from master.controllers.backups.transfers import evidence
 from master.controllers.backups.transfers.evidence import Disposal, Ending, Seen
-from master.controllers.storage.persistent_volumes import NO_SOURCE, node_affinity_of, source_on
+from master.controllers.storage.persistent_volumes import NO_SOURCE, node_affinity_of
 from master.controllers.storage.replicated.volumes import ANYWHERE
 from master.controllers.util.volumes import Item, claims_of
 from master.request_gate import has_epoch_changed
@@ -186,7 +186,7 @@ class VolumeSwitch:
             ACCEPT_DATA_LOSS: None,
         }
         meta: Document = {"annotations": values}
-        spec: Document = {**NO_SOURCE, **source_on(node, target.path), "nodeAffinity": affinity}
+        spec: Document = {**NO_SOURCE, "local": {"path": target.path}, "nodeAffinity": affinity}
         if transfer.storage_class:
             spec["storageClassName"] = transfer.storage_class
             # A move never makes data easier to lose, so the reclaim policy only ever changes to Retain.

@@ -76,7 +76,7 @@ def same_template(first: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
 # Every step of a rollout compares the same few templates.
 @lru_cache(maxsize=128)
 def _conforming(template: bytes) -> Mapping[str, Any]:
-    """A template as a write stores it. Legacy (0.1.0): templates that it stored may hold empty values."""
+    """A template as a write stores it. Stored (0.1.0): templates that it stored may hold empty values."""
     document: dict[str, Any] = msgspec.json.decode(template)
     prune(load_definition("core.v1.PodTemplateSpec"), document)
     return document

@@ -51,7 +51,7 @@ class ReachWatch:
     async def synced(self) -> None:
         """Wait until it is known which policies there are."""
         await self._shared.nodes.synced()
-        while not (self._policies.has_synced or self._policies.unserved):
+        while not self._policies.has_synced:
             await wait_for_sync([self._policies])
 
     async def refresh(self) -> None:

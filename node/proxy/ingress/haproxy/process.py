@@ -83,7 +83,7 @@ class Haproxy:
         self._config = str(self._folder / "haproxy.cfg")
 
     def running(self) -> bool:
-        """Whether it runs. Legacy (0.1.0): its HAProxy lacks our mark, and has to be replaced."""
+        """Whether it runs."""
         return self._pid(_MARK) is not None
 
     async def load(self) -> None:

@@ -12,8 +12,8 @@ from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.draft.options import Consent
 from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.policy import COMPOSE, OLDER
 from kybern.admin.compose.verbs.lifecycle import Lifecycle
+from kybern.admin.compose.verbs.scope import Scope
 from kybern.admin.compose.verbs.up import Applier, ApplyOptions
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.cli.util.compose_project import TerminalOutput
@@ -48,21 +48,10 @@ class File:
 class Shop(Tenants):
     """An owner who types `kybern compose up` and `down`."""
 
-    like_up = True
-
     def __init__(self, rig, rng, folder):
         super().__init__(rig, rng, folder)
         self.namespace = PROJECT
         self._file = File()
-
-    @property
-    def _verb(self):
-        return "compose up" if self.like_up else "apply --compose"
-
-    async def switch_command(self):
-        """A script and a person may use different commands on one project."""
-        self.like_up = not self.like_up
-        await self.apply_again()
 
     def _claims(self):
         return {c["metadata"]["name"]: c["metadata"] for c in self._client.stored(PERSISTENT_VOLUME_CLAIMS, PROJECT)}
@@ -82,13 +71,13 @@ class Shop(Tenants):
         async def command(api):
             applier = Applier(
                 ProjectClient(api, PROJECT, PROJECT),
-                ApplyOptions(like_up=self.like_up, **options),
+                ApplyOptions(**options),
                 TerminalOutput(all_notes=True),
             )
             await applier.apply(file.project(), ConvertOptions())
 
-        outcome = await self.terminal.run(f"{self._verb} {file} {options}", command)
-        self._history.effects[f"compose: typed {self._verb}"] += 1
+        outcome = await self.terminal.run(f"compose up {file} {options}", command)
+        self._history.effects["compose: typed compose up"] += 1
         self._history.effects["compose: applied" if outcome.has_succeeded else "compose: stopped"] += 1
         self._file = file if outcome.has_succeeded else self._file
         is_refill = outcome.says("copying Docker") and any(c["uid"] not in before for c in self._claims().values())
@@ -140,24 +129,20 @@ class Shop(Tenants):
         """An update is undone with the data, perhaps with a `down` before or after it."""
         await self.apply_again()
         await asyncio.sleep(3)
-        for step in self._rng.sample([self.change_image, self.down], self._rng.choice([1, 2, 2])):
+        for step in self._rng.sample([self.change_image, self.take_down], self._rng.choice([1, 2, 2])):
             await step()
             await asyncio.sleep(self._rng.choice([0, 3]))
         await self._go_back(with_data=True)
-
-    async def down(self):
-        await self.take_down(like_down=True)
 
     async def _go_back(self, *, with_data):
         async def command(api):
             await Applier(ProjectClient(api, PROJECT, PROJECT), options, TerminalOutput(all_notes=True)).roll_back()
 
-        options = ApplyOptions(like_up=self.like_up, restore=with_data)
-        outcome = await self.terminal.run(f"{self._verb} --rollback {with_data=}", command)
+        options = ApplyOptions(restore=with_data)
+        outcome = await self.terminal.run(f"compose up --rollback {with_data=}", command)
         self._history.effects[f"compose: rolled back{' with data' if with_data else ''}"] += outcome.has_succeeded
 
-    async def take_down(self, *, like_down=False):
-        like_down = like_down or self.like_up
+    async def take_down(self):
         if volumes := self._rng.random() < 0.5:
             for claim in self._claims().values():
                 self._rig.ledger.delete(claim["uid"])
@@ -165,10 +150,9 @@ class Shop(Tenants):
         async def command(api):
             client = ProjectClient(api, PROJECT, PROJECT)
             lifecycle = Lifecycle(client, TerminalOutput(all_notes=True))
-            await lifecycle.delete(self._file.project(), volumes=volumes, policy=COMPOSE if like_down else OLDER)
+            await lifecycle.down(Scope((), self._file.project()), volumes=volumes, orphans=True)
 
-        verb = "compose down" if like_down else "delete --compose"
-        outcome = await self.terminal.run(f"{verb} {volumes=}", command)
+        outcome = await self.terminal.run(f"compose down {volumes=}", command)
         self._history.effects["compose: deleted with volumes" if volumes else "compose: deleted"] += (
             outcome.has_succeeded
         )
@@ -180,9 +164,3 @@ class Shop(Tenants):
                 self._file,
                 **self._rng.choice([{"with_data": False}, {"consent": Consent(copy_again=[self._file.volume])}]),
             )
-
-
-class OlderShop(Shop):
-    """An owner who types `kybern apply --compose` and `kybern delete --compose`."""
-
-    like_up = False

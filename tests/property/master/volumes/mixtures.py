@@ -10,7 +10,7 @@ from typing import Any
 from kybern.struct import replace
 from tests.property.master.volumes.actions import Actions
 from tests.property.master.volumes.cluster import SETTINGS, Traits
-from tests.property.master.volumes.compose import OlderShop, Shop
+from tests.property.master.volumes.compose import Shop
 from tests.property.master.volumes.disks import LARGE, SMALL
 from tests.property.master.volumes.exports import Exporter
 from tests.property.master.volumes.leaving import Leaver
@@ -156,19 +156,20 @@ TRANSFERS = Mixture("transfers", Actions, lambda _: Traits(disks_fill=True), _on
 REPLICAS = Mixture("replicas", Actions, lambda _: Traits(disks_fill=True), _one_database(0.9), 10, _REPLICAS)
 TRASH = Mixture("trash", Tenants, _for_trash, _two_tenants, 5, _TRASH)
 RETENTION = Mixture("retention", Tenants, _for_retention, _busy_database, 7, _RETENTION)
-COMPOSE = Mixture("compose", Shop, _for_compose, _moved_project, 5, {**_COMPOSE, Shop.switch_command: 1})
-APPLY = Mixture("apply", OlderShop, _for_compose, _moved_project, 5, _COMPOSE)
+COMPOSE = Mixture("compose", Shop, _for_compose, _moved_project, 5, _COMPOSE)
 EXPORTS = Mixture("exports", Exporter, _for_trash, _exported_tenant, 3, _EXPORTS)
 OVERFULL = Mixture(
     "overfull", Exporter, partial(_for_trash, claims_are_tight=True), _two_tenants, 5, {**_TRASH, Exporter.overfill: 12}
 )
 LEAVING = Mixture("leaving", Leaver, partial(_for_compose, has_daemon_sets=True), _global_project, 5, _LEAVING)
 RENAMES = Mixture("renames", Leaver, LEAVING.traits, _global_project, 3, _RENAMES)
-UPDATES = Mixture("updates", Shop, _for_compose, _moved_project, 5, {**_COMPOSE, Shop.undo_update: 12, Shop.down: 3})
+UPDATES = Mixture(
+    "updates", Shop, _for_compose, _moved_project, 5, {**_COMPOSE, Shop.undo_update: 12, Shop.take_down: 3}
+)
 
 # The seeds take turns at these.
 TURNS = (
-    TRASH, RETENTION, COMPOSE, EVERYTHING, EXPORTS, LEAVING, APPLY, TRANSFERS, OVERFULL, RENAMES, TRASH, REPLICAS,
+    TRASH, RETENTION, COMPOSE, EVERYTHING, EXPORTS, LEAVING, UPDATES, TRANSFERS, OVERFULL, RENAMES, TRASH, REPLICAS,
 )  # fmt: skip
 
 

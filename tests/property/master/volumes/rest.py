@@ -25,7 +25,7 @@ from master.rest.volume_trash import TrashHandler
 from tests.property.master.volumes.programs import COPY_TIME, archive_of, files_in
 
 _RESOURCES = {path(resource): resource for resource in resources.BUILT_IN}
-# Commands ask who their user is, and `kybern delete` looks for what is not its project's.
+# Commands ask who their user is, and `kybern compose down` looks for what is not its project's.
 _DISCOVERY: dict[str, Any] = {
     "/version": {"gitVersion": "v1+kybern"},
     "/apis/authentication.k8s.io/v1/selfsubjectreviews": {"status": {"userInfo": {"username": "admin"}}},

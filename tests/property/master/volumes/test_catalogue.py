@@ -4,7 +4,7 @@ import typer
 
 from kybern.cli.main import application
 from tests.property.master.volumes.actions import Actions
-from tests.property.master.volumes.compose import OlderShop, Shop
+from tests.property.master.volumes.compose import Shop
 from tests.property.master.volumes.exports import Exporter
 from tests.property.master.volumes.leaving import Leaver
 from tests.property.master.volumes.mixtures import TURNS
@@ -12,8 +12,6 @@ from tests.property.master.volumes.tenants import Tenants
 
 # The action runs the command's own code.
 RUN = {
-    "apply": OlderShop.apply_again,
-    "delete": OlderShop.take_down,
     "compose up, compose scale": Leaver.update,
     "compose down": Shop.take_down,
     "compose start, compose restart": Leaver.start,
@@ -22,8 +20,8 @@ RUN = {
     "namespace export": Exporter.export,
     "namespace import": Exporter.import_again,
     "backup restore": Tenants.restore_namespace,
-    "backup volume run, volume backup": Tenants.back_up_all,
-    "backup volume restore, volume restore": Tenants.restore_claims,
+    "backup volume run": Tenants.back_up_all,
+    "backup volume restore": Tenants.restore_claims,
     "volume import": Tenants.overwrite,
 }
 # The action makes the command's request to the daemons, or has its effect on a machine.
@@ -44,7 +42,7 @@ LEFT_OUT = {
     "compose exec, compose run, compose cp, compose attach, cluster exec": "the user's own program writes",
     "cluster destroy": "it ends the cluster, so that no promise is left to check",
     "call": "it sends any RPC that the user writes",
-    "backup check, backup verify": "a repair is restic's work, and restic is a stand-in",
+    "backup check": "a repair is restic's work, and restic is a stand-in",
     "image push, image remove, compose build": "pushed images are no files of volumes",
 }
 CHANGE_NO_FILES = """
@@ -54,7 +52,7 @@ CHANGE_NO_FILES = """
     compose ls, compose stats, compose port, compose images, compose wait,
     compose ps, compose history, compose logs, compose stop, compose pull, compose config, compose version,
     image list, alert test, alert list, alert silence, alert silences, alert unsilence,
-    backup list, backup password, backup volume list, volume list, volume export, volume trash,
+    backup list, backup password, backup volume list, volume export, volume trash,
     token create, token list, token delete, join master, join node, certs master, certs node, certs renew,
     encryption status, encryption rewrite, master remove, master set-address,
     store status, store move-leader, store compact, store defrag, store join, store alarm list, store alarm disarm,
@@ -64,7 +62,7 @@ CHANGE_NO_FILES = """
 
 
 def commands_in(group, prefix=""):
-    """Also the hidden ones, which older scripts type."""
+    """Also the hidden one."""
     for name, command in group.commands.items():
         yield from commands_in(command, f"{prefix}{name} ") if hasattr(command, "commands") else [prefix + name]
 

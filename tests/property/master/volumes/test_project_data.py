@@ -53,7 +53,7 @@ class Project:
     async def up(self, *updated, fails=False, **options):
         for name in updated:
             self.services[name]["image"] += "1"
-        chosen, project = ApplyOptions(like_up=True, **options), self.load()
+        chosen, project = ApplyOptions(**options), self.load()
         outcome = await self.type(
             "up", lambda c, o: Applier(c, chosen, o).apply(project, ConvertOptions()), fails=fails
         )
@@ -61,7 +61,7 @@ class Project:
         return outcome
 
     async def roll_back(self, *, fails=False, **options):
-        chosen = ApplyOptions(like_up=True, **options)
+        chosen = ApplyOptions(**options)
         outcome = await self.type("up --rollback", lambda c, o: Applier(c, chosen, o).roll_back(), fails=fails)
         await asyncio.sleep(10)
         return outcome

@@ -55,7 +55,7 @@ class Story:
                 return await ask(method, path, query, *more, **keywords)
 
             api.ask = until_killed
-            chosen = ApplyOptions(like_up=True, restore=file is None, **options)
+            chosen = ApplyOptions(restore=file is None, **options)
             applier = Applier(ProjectClient(api, PROJECT, PROJECT), chosen, TerminalOutput(all_notes=True))
             await (applier.apply(file.project(), ConvertOptions()) if file else applier.roll_back())
 
@@ -173,7 +173,7 @@ async def start_command(story, file, service="db"):
     async def command(api):
         client, options = (
             ProjectClient(api, PROJECT, PROJECT),
-            ApplyOptions(like_up=True, services=[service], idle=[service]),
+            ApplyOptions(services=[service], idle=[service]),
         )
         await Lifecycle(client, TerminalOutput(all_notes=True)).stop(Scope())
         converted = await Applier(client, options, TerminalOutput(all_notes=True)).apply(

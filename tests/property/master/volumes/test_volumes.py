@@ -10,7 +10,6 @@ FOUND = {
     "RETENTION": [1369, 9769],
     "TRASH": [2988, 4736, 6516, 6840],
     "COMPOSE": [6746],
-    "APPLY": [5370, 5874],
     "EXPORTS": [196],
     "LEAVING": [893],
 }
@@ -44,8 +43,3 @@ def test_a_fault_that_no_longer_fits_the_code_is_an_error(function, right):
 @pytest.mark.parametrize(("mixture", "seed"), [(name, seed) for name, seeds in FOUND.items() for seed in seeds])
 def test_a_run_that_has_found_a_fault_passes(mixture, seed):
     assert scenario.play(seed, mixture=getattr(mixtures, mixture)).effects["row committed"]
-
-
-@pytest.mark.parametrize(("mixture", "verb"), [(mixtures.COMPOSE, "compose up"), (mixtures.APPLY, "apply --compose")])
-def test_both_commands_of_compose_have_a_turn(mixture, verb):
-    assert scenario.play(mixtures.TURNS.index(mixture)).effects[f"compose: typed {verb}"]

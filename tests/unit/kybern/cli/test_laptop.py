@@ -41,7 +41,7 @@ for package in ("cli.util", "client", "explain", "images", *admin):
     path = importlib.import_module(f"kybern.{package}").__path__
     for module in pkgutil.walk_packages(path, f"kybern.{package}."):
         importlib.import_module(module.name)
-assert run(["apply", "--compose", "compose.yaml", "--dry-run"]) == 0
+assert run(["compose", "up", "-o", "yaml"]) == 0
 assert SystemClock().monotonic() > 0
 ca = pki.new_ca("test", pki.utc_now())
 context_of(Access("https://localhost", certificate=ca.cert_pem, key=ca.key_pem))

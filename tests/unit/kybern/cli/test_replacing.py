@@ -207,3 +207,12 @@ def test_a_rollback_keeps_the_key_that_secrets_may_have_by_then(tmp_path, monkey
     with pytest.raises(replacing.UpgradeError, match="the old version is running again"):
         replacing.replace(tmp_path / "wheel", prefix)
     assert (etc / "master.yaml").read_text() == "name: m1\nencryption: /etc/kybern/pki/encryption.key\n"
+
+
+def test_a_larger_jump_is_refused_before_any_change(tmp_path):
+    prefix = tmp_path / "kybern"
+    (prefix / "lib/python3.11/site-packages/kybern-0.5.0.dist-info").mkdir(parents=True)
+    (prefix / "pyvenv.cfg").touch()
+    with pytest.raises(replacing.UpgradeError, match=r"cannot upgrade from 0\.5\.0.* 1821643e"):
+        replacing.replace(tmp_path / "kybern.whl", prefix)
+    assert list(tmp_path.iterdir()) == [prefix]

@@ -13,7 +13,7 @@ from kybern.api.records.ingress.ingress_annotations import MAINTENANCE, NGINX
 from kybern.api.resources import BUILT_IN, Registry, Resource
 from kybern.api.types.gateways import CONTROLLER, GROUP
 from kybern.api.types.ingresses import OWN_CONTROLLER
-from kybern.connections import NO_ANSWER, OLDER_AGENT, Attempt, Evidence
+from kybern.connections import NO_ANSWER, Attempt, Evidence
 from kybern.explain.model import State
 from kybern.linux import ECONNREFUSED, ETIMEDOUT
 from tests.unit.kybern.explain.clusters import Cluster
@@ -107,19 +107,11 @@ async def test_under_a_cni_plugin_the_step_admits_the_nodes() -> None:
     assert "ipBlock" in finding.next.command
 
 
-async def test_an_older_agent_on_the_pods_node_is_named() -> None:
-    cluster = shop(LOST)
-    cluster.evidence[True] = replace(cluster.evidence[True], silent={"n1": OLDER_AGENT})
-    finding = (await cluster.why("ingress", "web")).finding
-    assert finding is not None
-    assert "Node n1 runs an older version" in finding.cause
-
-
 @pytest.mark.parametrize(
     ("evidence", "why"),
     [
         (Evidence((GOOD,), {"n1": frozenset({"http"})}, {"n2": NO_ANSWER}), NO_ANSWER),
-        (Evidence((GOOD,), {"n1": frozenset({"http"})}, {"n2": OLDER_AGENT}), OLDER_AGENT),
+        (Evidence((GOOD,), {"n1": frozenset({"http"})}, {"n2": NO_ANSWER}), NO_ANSWER),
         (Evidence((), {"n2": frozenset()}), "does not send requests there yet"),
     ],
 )

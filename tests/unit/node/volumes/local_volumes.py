@@ -9,7 +9,7 @@ from typing import Any
 from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, SELECTED_NODE
 from kybern.api.records.nodes.volume_faults import fault_of
-from kybern.explain import legacy
+from kybern.explain import faults_in_messages
 from kybern.explain.kinds.volumes import finding_of
 from kybern.findings import Finding
 from tests.unit.node.agent.bench import Bench, container
@@ -54,11 +54,11 @@ async def refusal(node: Bench, name: str) -> str:
 
 
 def volume_problem(node: Bench, message: str) -> Finding:
-    """What `kybern why` makes of the event; an earlier agent's message alone must give the same."""
+    """What `kybern why` makes of the event; the message alone must give the same."""
     event = next(e for e in node.client.all(resources.EVENTS) if e["message"] == message)
     fault = fault_of(event["metadata"]["annotations"])
     assert fault is not None
-    assert fault == legacy.volume_fault(message)
+    assert fault == faults_in_messages.volume_fault(message)
     return finding_of(fault)
 
 

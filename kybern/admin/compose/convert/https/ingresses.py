@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from kybern.admin.compose.convert.https.routes import REDIRECT, RESTRICTIONS, STATED, Place
+from kybern.admin.compose.convert.https.routes import REDIRECT, RESTRICTIONS, Place
 from kybern.admin.compose.ownership import Document
 from kybern.api.records.ingress.ingress_annotations import (
     MAINTENANCE,
@@ -99,12 +99,6 @@ def restrictions_in(annotations: Mapping[str, str]) -> set[str]:
     """Return the restrictions in an Ingress's annotations, as keys of `x-kybern.https` such as `password`."""
     kinds = {kind for kind, keys in RESTRICTIONS.items() if annotations.get(keys[0])}
     return kinds | ({"allow"} if options_of(annotations).allowed else set())
-
-
-def has_stated_guard(document: Document) -> bool:
-    """Return whether an object is an Ingress whose access is restricted through `x-kybern.https`."""
-    annotations = document["metadata"].get("annotations", {})
-    return document["kind"] == "Ingress" and STATED in annotations and options_of(annotations).guarded
 
 
 def with_maintenance_of(ingress: Document, other: Document) -> Document:

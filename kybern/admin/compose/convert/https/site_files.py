@@ -45,7 +45,7 @@ class SiteFiles:
     settings: ConvertOptions
     notes: Notes
     secrets: dict[str, Document] = field(default_factory=dict)
-    # Legacy (0.6.0): the Secrets whose hashes it made without a salt, and whose users and passwords stay the same.
+    # Stored (0.6.0): the Secrets whose hashes it made without a salt, and whose users and passwords stay the same.
     rehashed: set[tuple[str, str]] = field(default_factory=set)
 
     def users(self, name: str) -> str:

@@ -20,7 +20,7 @@ _GRACE = "terminationGracePeriodSeconds"
 
 def prepare(pod: PodBuilder, ports: Collection[int]) -> None:
     """Add to a pod whose containers are complete. `ports` are those that routes lead to."""
-    if not ports or not pod.building.settings.policy.orders_like_compose:
+    if not ports:
         return
     lifecycles = (service.container.setdefault("lifecycle", {}) for service in (pod, *pod.guests))
     if without_hook := [each for each in lifecycles if "preStop" not in each]:

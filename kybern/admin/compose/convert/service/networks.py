@@ -426,7 +426,7 @@ def _own_names(building: ProjectBuilder, keys: Collection[str]) -> dict[str, str
     In a shared namespace it begins with the project's name, so that each project has its own `default`.
     """
     project = building.project.name
-    # Legacy (0.3.0): it added no such prefix, and the pods that it created keep their labels.
+    # Stored (0.3.0): it added no such prefix, and the pods that it created keep their labels.
     is_legacy = any(("NetworkPolicy", f"network-{naming.label(key)}") in building.settings.applied for key in keys)
     prefix = "" if building.namespace == project or is_legacy else f"{project}-"
     return {key: naming.label(prefix + key) for key in keys}

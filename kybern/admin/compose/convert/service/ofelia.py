@@ -121,7 +121,7 @@ def _labels(project: Project, service: str) -> dict[str, str]:
 def _was_ignored(building: ProjectBuilder) -> bool:
     """Return whether the project was deployed without converting Ofelia's labels.
 
-    Legacy (0.3.0): it ignored them. Its users may have written CronJobs instead, and no job must run twice.
+    Stored (0.3.0): it ignored them. Its users may have written CronJobs instead, and no job must run twice.
     """
     for document in building.settings.applied.values():
         template = document.get("spec", {}).get("template")

@@ -30,7 +30,7 @@ def is_allowed(pod: PodBuilder, strategy: Document, replicas: int) -> bool:
     """
     if "strategy" not in strategy or not (pod.writes_to_volume or pod.writes_to_host):
         return False
-    if not strategy["strategy"]["rollingUpdate"]["maxSurge"] or not pod.building.settings.policy.orders_like_compose:
+    if not strategy["strategy"]["rollingUpdate"]["maxSurge"]:
         obstacle = "it writes to a volume or folder"
     else:
         obstacle = _obstacle(pod, replicas)
@@ -44,7 +44,7 @@ def is_allowed(pod: PodBuilder, strategy: Document, replicas: int) -> bool:
 def suggest(pod: PodBuilder) -> None:
     """Add a note that suggests `order: start-first`, with which a site would survive a release that crashes."""
     update = (pod.definition.get("deploy") or {}).get("update_config") or {}
-    has_choice = pod.building.settings.policy.orders_like_compose and not update.get("order") and not _obstacle(pod, 1)
+    has_choice = not update.get("order") and not _obstacle(pod, 1)
     if has_choice and (pod.writes_to_volume or pod.writes_to_host):
         text = (
             "it writes data, so it stops before its successor starts, and a release that crashes takes the site down. "
@@ -76,7 +76,7 @@ def _ports(pod: PodBuilder) -> Iterable[int]:
 def as_stop_first(new: Mapping[str, Any], old: Mapping[str, Any]) -> Document:
     """Return a copy of a new workload with the update order of the `old` one, so that the two can be compared.
 
-    Legacy (0.3.0): it ignored `start-first` for a service that writes data.
+    Stored (0.3.0): it ignored `start-first` for a service that writes data.
     """
     result = copy.deepcopy(dict(new))
     pod, before = (each["spec"]["template"]["spec"] for each in (result, old))

@@ -95,7 +95,7 @@ def strategy(pod: PodBuilder, deploy: Fields, replicas: int) -> Document:
     delay = update.duration("delay")
     for key in ("monitor", "max_failure_ratio", "failure_action"):
         goes_back = (key, value := update.take(key)) == ("failure_action", "rollback")
-        if value is not None and (not pod.building.settings.policy.honours_failure_action or not goes_back):
+        if value is not None and not goes_back:
             pod.note(f"deploy.update_config.{key}", "a rollout stops by itself while new pods do not become ready")
         elif value is not None:
             pod.remark(

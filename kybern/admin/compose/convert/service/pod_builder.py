@@ -21,7 +21,6 @@ from kybern.admin.compose.load.fields import Fields
 from kybern.admin.compose.load.project import Project
 from kybern.admin.compose.mounted import Mounted
 from kybern.admin.compose.notes import Blocker, Notes, Remark
-from kybern.admin.compose.policy import COMPOSE, Policy
 from kybern.api.records.compose.docker_extras import FileAttributes, Owner
 from kybern.api.records.compose.image_facts import ImageFacts
 from kybern.api.records.compose.like_docker import ContainerRequest, DevicePermissions, TmpfsOptions
@@ -61,7 +60,6 @@ class ConvertOptions:
     parents_workloads: Sequence[Mapping[str, Any]] = ()
     # The services whose exit the command waits for. Without `restart`, they are not restarted even if they fail.
     run_once: frozenset[str] = frozenset()
-    policy: Policy = COMPOSE
     # The project's own random text, which only its Secrets hold. Without it, the digest of a pod's variables, which the
     # role `view` reads, would give a weak password away.
     salt: str = ""

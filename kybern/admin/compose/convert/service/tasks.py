@@ -98,7 +98,7 @@ def cron_job(workload: Mapping[str, Any], task: Task) -> Document:
     metadata = workload["metadata"]
     template = one_off.template(workload, metadata["name"], task.user)
     own = template["spec"]["containers"][0]
-    # Legacy (0.6.0): a workload that it has made lacks these variables.
+    # Stored (0.6.0): a workload that it has made lacks these variables.
     known = {entry["name"] for entry in own.get("env", ())}
     hidden = {text: f"$({name})" for name, text in hidden_values(task).items() if name in known}
 

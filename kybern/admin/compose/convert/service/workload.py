@@ -161,14 +161,7 @@ def _anonymous_volumes(pod: PodBuilder, replicas: int, *, has_names: bool) -> li
 
 
 def _takes_connections(pod: PodBuilder) -> bool:
-    """Return whether the file or the image declares a port for the service.
-
-    `kybern apply --compose` also assumes so if the image is unknown, or the service has dependents or a health check.
-    """
-    if not pod.building.settings.policy.orders_like_compose and (
-        pod.image is None or pod.awaited or "readinessProbe" in pod.container
-    ):
-        return True
+    """Return whether the file or the image declares a port for the service."""
     return any(_with_exposed_ports(service).get("ports") for service in (pod, *pod.guests))
 
 

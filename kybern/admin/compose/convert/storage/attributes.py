@@ -77,10 +77,8 @@ def _checkout_owner(pod: PodBuilder, target: str, here: Owner) -> Owner:
     if (earlier := _applied(pod, settings.applied.values()).owner) is not None:
         return earlier
     last = _applied(pod, (*settings.applied.values(), *settings.mounted.last_workloads))
-    # Legacy (0.4.0): its copies were readable by every user, and services that it deployed may rely on that.
-    was_readable = not settings.policy.keeps_files_private or (
-        last.owner.yields if last.owner else target in last.mounts
-    )
+    # Stored (0.4.0): its copies were readable by every user, and services that it deployed may rely on that.
+    was_readable = last.owner.yields if last.owner else target in last.mounts
     # With `yields`, the container's user gets a file that it could not use otherwise. That suits a person's uid, which
     # means nothing inside an image. Root's uid does mean something, so root's files stay private.
     owner = Owner(here.uid, here.gid, yields=was_readable or here.uid != 0)

@@ -120,7 +120,7 @@ class Source:
                 return location
             if location.kind is Kind.FILES and not self._path.exists():
                 return location
-        # Legacy (0.2.0): it started services without mounts that it could not convert, and they stay that way.
+        # Stored (0.2.0): it started services without mounts that it could not convert, and they stay that way.
         runs = all(bind.pod.label in self._mounted.services for bind in self._binds)
         runs_without = runs and not self._present and self._mounted.is_unrecorded
         if runs_without and not self._settings.folders_on and self._is_dispensable():

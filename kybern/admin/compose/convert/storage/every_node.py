@@ -56,16 +56,6 @@ def guard_folder(pod: PodBuilder, target: str) -> None:
         pod.binds.append(target)
 
 
-def has_folder(pod: PodBuilder, target: str) -> bool:
-    """Return whether the named volume at this path becomes a folder on each node.
-
-    That needs a global service. With `kybern apply --compose`, a new volume becomes a claim instead, which has backups.
-    """
-    return is_global(pod.definition) and (
-        pod.building.settings.policy.has_dockers_volumes or _mounts_node_folder(pod, target)
-    )
-
-
 def is_own_folder(path: str) -> bool:
     """Return whether a path on a node is a folder that `mount` uses for a named volume."""
     return path.startswith(f"{FOLDER}/")
@@ -86,7 +76,7 @@ def on_one_node(pod: PodBuilder, what: str, claim: str, way_out: str = "") -> No
     text = f"it runs only where the volume {claim} can be mounted, not on every node"
     if claim in pod.building.settings.mounted.present:
         pod.note("volumes", Inherited(text))
-    elif way_out and pod.building.settings.policy.has_dockers_volumes:
+    elif way_out:
         own = f"--mount '{what}={EVERY_NODE}:/PATH' gives it each node's own folder"
         pod.note("volumes", Blocker(f"with {what} in a volume, it would run on one node only. {own}; {way_out}"))
     else:

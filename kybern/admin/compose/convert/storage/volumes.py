@@ -207,10 +207,7 @@ def _volume(pod: PodBuilder, source: str, target: str, options: Document, storag
     # A volume that has a claim stays a claim, even if the file now gives it a driver. Otherwise the data that services
     # have written to the claim would be left behind.
     has_claim = claim in building.settings.mounted.claims or claim in building.settings.mounted.present
-    # `kybern apply --compose` ignores a driver without `type` or `device`. The claim is filled with the files of
-    # Docker's volume, so nothing is lost.
-    is_copied = not building.settings.policy.has_dockers_volumes and drivers.is_plain("local", settings)
-    is_share = drivers.is_nfs(settings) or not (is_plain or is_copied or is_bound or has_class or has_claim)
+    is_share = drivers.is_nfs(settings) or not (is_plain or is_bound or has_class or has_claim)
     if own and (external or is_bound or is_share):
         building.notes.add("", f"{field}.x-kybern", "it has no effect on an external or bound volume, or on a share")
     if "ro" in mount_options and (is_share or is_bound):
@@ -221,12 +218,12 @@ def _volume(pod: PodBuilder, source: str, target: str, options: Document, storag
     elif is_bound:
         path = Path(absolute_path(settings.get("device") or "", building.project.folder), options.get("subPath", ""))
         storage.binds.append(Bind(pod, path, target, {"readOnly": True} if "readOnly" in options else {}))
-    elif every_node.has_folder(pod, target) and not (external or has_class or has_claim):
+    elif every_node.is_global(pod.definition) and not (external or has_class or has_claim):
         every_node.mount(pod, source, target, options, storage)
     else:
         if not is_plain and not has_class:
-            anew = "; under another name it is converted anew" if not is_copied else ""
-            building.notes.add("", field, f"it is the claim {claim}, without its driver or share{anew}")
+            text = f"it is the claim {claim}, without its driver or share; under another name it is converted anew"
+            building.notes.add("", field, text)
         claims.of_volume(building, storage, source, settings, external=external)
         every_node.on_one_node(pod, source, claim)
         pod.writes_to_volume = pod.writes_to_volume or "readOnly" not in options
@@ -354,7 +351,7 @@ def _source(pod: PodBuilder, name: str, part: str, kind: str) -> _Source:
     # Secrets are rarely in git, so a colleague's checkout may lack the file. Keep what the cluster has.
     stored = building.settings.applied.get((kind, label), {})
     if part == "configs" and kind == "Secret":
-        # Legacy (0.6.0): it kept such a config in a ConfigMap.
+        # Stored (0.6.0): it kept such a config in a ConfigMap.
         legacy, label = building.settings.applied.get(("ConfigMap", label), {}), label + naming.CONFIG_SUFFIX
         stored = building.settings.applied.get((kind, label), legacy)
     if contents is None and (contents := content_of(stored, key)) is not None:

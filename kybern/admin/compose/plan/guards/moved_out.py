@@ -43,7 +43,6 @@ def notes(state: State, claims: Sequence[str], *, with_data: bool) -> list[Note]
     """Return the note about moved-out claims. It blocks the deploy unless `--no-data` accepts the stale files. Pure."""
     # Skip the claims of running services. After a restore of the store, a service may run although its claim is
     # annotated, and following the note's advice would delete the newest data.
-    # Legacy (0.4.0): its agents ignore the annotation too.
     running = [each for each in state.workloads if not is_stopped(each) and _has_ready_pods(each)]
     if not (claims := sorted(set(claims).difference(stale_claims(state, running)))):
         return []

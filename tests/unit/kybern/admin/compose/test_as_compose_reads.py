@@ -169,7 +169,7 @@ def test_named_keys_and_strict(tmp_path: Path, text: str, field: str, harmless: 
     project = converted(tmp_path, f"name: shop\nservices: {{web: {{image: shop, {text}}}}}\nvolumes: {{data: }}")
     assert project.notes[0].field == field
     assert project.notes[0].harmless == harmless
-    assert (run(["apply", "--compose", str(tmp_path), "--strict", "--dry-run"]) == 0) is harmless
+    assert (run(["compose", "-f", str(tmp_path), "up", "--strict", "-o", "yaml"]) == 0) is harmless
 
 
 def test_names_that_no_service_can_have_become_further_dns_names(tmp_path: Path) -> None:

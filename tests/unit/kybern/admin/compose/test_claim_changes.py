@@ -111,7 +111,9 @@ class Cluster:
         return verdict
 
     def delete(self, *, volumes: bool, project: Project | None = None) -> Deletion:
-        deletion = plan_deletion("shop", self.owned, volumes=volumes, project=project, facts=self.facts())
+        deletion = plan_deletion(
+            "shop", self.owned, volumes=volumes, project=project, facts=self.facts(), all_data=True
+        )
         if deletion.record is not None:
             self.store(deletion.record)
         for name in deletion.doomed:

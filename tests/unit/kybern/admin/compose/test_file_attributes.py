@@ -11,11 +11,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kybern.admin.compose import policy
 from kybern.admin.compose.cluster.objects import name_of
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.convert.storage import local_files
-from kybern.admin.compose.draft import older_versions, unchanged
+from kybern.admin.compose.draft import support, unchanged
 from kybern.admin.compose.load.project import LoadOptions, load
 from kybern.admin.compose.mounted import Mounted, locations_of
 from kybern.admin.compose.notes import Weight
@@ -63,7 +62,7 @@ def checkout(tmp_path, monkeypatch):
 
 
 def asked(result):
-    extras = older_versions.extras_of(result.workloads[0].document)
+    extras = support.extras_of(result.workloads[0].document)
     return [each for files in extras.files.values() for each in files.values()]
 
 
@@ -111,7 +110,7 @@ def test_the_containers_user_gets_a_persons_file_and_one_that_it_could_read_befo
     checkout.key.chmod(0o644)
     readable = checkout.convert(AS_SECRET)
     checkout.key.chmod(0o600)
-    results = [checkout.convert(AS_SECRET, after=readable), checkout.convert(AS_SECRET, policy=policy.OLDER)]
+    results = [checkout.convert(AS_SECRET, after=readable)]
     checkout.user = 501
     for result in (*results, checkout.convert(AS_SECRET)):
         assert asked(result)[0].owner.yields
@@ -130,7 +129,7 @@ def test_a_chmod_is_an_edit_but_the_upgrade_from_0_4_is_none(checkout, in_claim)
 
 
 def test_older_nodes_are_named_and_do_not_stop_a_strict_apply(checkout):
-    notes = list(older_versions.ignored_extras(checkout.convert(f"{AS_SECRET}, init: true"), ["n2"]))
+    notes = list(support.ignored_extras(checkout.convert(f"{AS_SECRET}, init: true"), ["n2"]))
     assert [note.field for note in notes if note.harmless and "n2" in note.text] == ["volumes", "init"]
 
 

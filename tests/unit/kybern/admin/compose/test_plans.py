@@ -29,7 +29,6 @@ from kybern.admin.compose.plan import deletions, failure, untouched
 from kybern.admin.compose.plan.down import DownOptions, plan_down, plan_removal
 from kybern.admin.compose.plan.lifecycle import plan_restart
 from kybern.admin.compose.plan.up import plan_up
-from kybern.admin.compose.policy import COMPOSE
 from kybern.admin.compose.releases.state_machine import MAX_EARLIER
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.types import Pod
@@ -59,9 +58,9 @@ class Shop:
         self.file.write_text(json.dumps({"services": services, "volumes": {"x": {}, "y": {}}}))
         project, state = load(LoadOptions([self.file], name="shop")), self.state
         settings = ConvertOptions(mounted=state.mounted())
-        converted, pins = convert(project, settings, "shop"), Pins({}, images_of(state.workloads), {}, COMPOSE)
+        converted, pins = convert(project, settings, "shop"), Pins({}, images_of(state.workloads), {})
         draft = Draft(project, settings, "shop", converted, state, Scope(), pins)
-        self.goal = Goal(converted, state, settings.mounted, ApplyOptions(like_up=True, **options))
+        self.goal = Goal(converted, state, settings.mounted, ApplyOptions(**options))
         steps = {name_of(each): Step(self._action(each)) for each in converted.manifests()}
         self.number += 1
         return plan_up(draft, self.goal, Observed(steps, self.facts()), self.number)
@@ -192,7 +191,7 @@ def test_down_forgets_neither_the_mounts_nor_the_images(shop, is_whole):
     shop.up(db=DB, other={"image": "other"})
     state, options = shop.state, DownOptions()
     if is_whole:
-        deletion = deletions.plan_deletion("shop", state.owned, volumes=False, facts=shop.facts(), policy=COMPOSE)
+        deletion = deletions.plan_deletion("shop", state.owned, volumes=False, facts=shop.facts())
         shop.store(plan_down(state, deletion, options, owns_namespace=True).operations)
     else:
         deletion = deletions.plan_service_deletion(

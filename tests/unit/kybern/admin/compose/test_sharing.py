@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose import policy
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.draft.options import Consent
@@ -94,26 +93,15 @@ def test_a_global_service_neither_leaves_its_data_nor_gets_one_node_unasked(tmp_
     ("mount", "volume", "more"),
     [("v:/v", None, GLOBAL), ("./data:/v", None, GLOBAL), ("v:/v", {"driver": "local-persist"}, {})],
 )
-def test_the_earlier_apply_makes_the_claims_that_it_made(tmp_path: Path, mount: str, volume: Any, more: Any) -> None:
-    result = project(tmp_path, mount, volume, more, policy=policy.OLDER)
-    assert "persistentVolumeClaim" in pod(result)["volumes"][0]
+def test_a_claim_that_an_earlier_release_has_made_stays(tmp_path: Path, mount: str, volume: Any, more: Any) -> None:
+    claim = "v" if mount.startswith("v") else "folder-data"
+    template = {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]}
+    earlier = project(tmp_path, "v:/v").workloads[0].document
+    earlier["spec"]["template"]["spec"] |= template
+    mounted = Mounted({claim: "10Gi"}, locations_of(earlier), present=frozenset([claim]))
+    result = project(tmp_path, mount, volume, more, mounted=mounted)
+    assert [each["persistentVolumeClaim"]["claimName"] for each in pod(result)["volumes"]] == [claim]
     assert texts(result, Weight.BLOCKS) == []
-    again = project(tmp_path, mount, volume, more, policy=policy.OLDER, mounted=Mounted({"v": "10Gi"}))
-    assert not any(all(note.harmless for note in each.notes) for each in (result, again))
-
-
-def test_the_earlier_apply_keeps_the_folders_that_up_has_given(tmp_path: Path) -> None:
-    mounted = Mounted(services=locations_of(project(tmp_path, "v:/v", more=GLOBAL).workloads[0].document))
-    assert "hostPath" in pod(project(tmp_path, "v:/v", more=GLOBAL, mounted=mounted, policy=policy.OLDER))["volumes"][0]
-
-
-@pytest.mark.parametrize("as_released", [False, True])
-def test_the_earlier_apply_neither_goes_back_nor_stops_a_server_first(tmp_path: Path, *, as_released: bool) -> None:
-    more = {"restart": "always", "deploy": {"update_config": {"failure_action": "rollback"}}}
-    result = project(tmp_path, "v:/v:ro", more=more, policy=policy.OLDER if as_released else policy.COMPOSE)
-    stops_first = result.workloads[0].document["spec"].get("strategy") == {"type": "Recreate"}
-    assert stops_first == (not as_released)
-    assert all(note.harmless for note in result.notes) == (not as_released)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose import policy
 from kybern.admin.compose.convert.service import one_off
 from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
 from kybern.admin.compose.notes import Weight
@@ -16,7 +15,7 @@ from tests.unit.kybern.admin.compose.converted import converted, notes, of_kind,
 ORDER = "update_config: {order: start-first}"
 FIRST = f"deploy: {{{ORDER}}}"
 SITE = "expose: [80], x-kybern: {https: shop.example}"
-UP, OLDER = ConvertOptions(folders_on="n1"), ConvertOptions(folders_on="n1", policy=policy.OLDER)
+UP = ConvertOptions(folders_on="n1")
 
 
 def file(web: str, others: str = "") -> str:
@@ -25,7 +24,7 @@ def file(web: str, others: str = "") -> str:
 
 @pytest.mark.parametrize("volume", ["data:/data", "/data", "/srv/data:/data"])
 def test_start_first_overlaps_on_the_same_volumes_and_node(tmp_path: Path, volume: str) -> None:
-    new, older = (converted(tmp_path, file(f"volumes: ['{volume}'], {FIRST}"), each) for each in (UP, OLDER))
+    new, older = (converted(tmp_path, file(f"volumes: ['{volume}'], {order}"), UP) for order in (FIRST, ""))
     spec, released = of_kind(new, "Deployment")["web"]["spec"], older.workloads[0].document
     assert spec["strategy"]["rollingUpdate"] == {"maxSurge": 1, "maxUnavailable": 0}
     assert list(spec["template"]["spec"]["affinity"]) == ["podAffinity"]
@@ -61,7 +60,6 @@ def test_a_site_is_ready_once_it_listens_and_drains_beside_its_grace_period(tmp_
     assert workload["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] == 7
     plain, _ = service(tmp_path, "expose: [80], stop_grace_period: 5s")
     assert one_off.template(workload, "web") == one_off.template(plain, "web")
-    assert service(tmp_path, f"{SITE}, stop_grace_period: 5s", settings=OLDER)[0] == plain
 
 
 @pytest.mark.parametrize("check", ["{test: 'true'}", "{disable: true}"])
@@ -75,7 +73,6 @@ def test_a_sites_own_health_check_and_hook_stay_the_only_ones(tmp_path: Path, ch
     [
         (f"{SITE}, volumes: ['data:/data']", UP, True),
         (f"{SITE}, volumes: ['/srv/data:/data']", UP, True),
-        (f"{SITE}, volumes: ['data:/data']", OLDER, False),
         (f"{SITE}, volumes: ['data:/data'], {FIRST}", UP, False),
         (f"{SITE}, volumes: ['data:/data'], deploy: {{update_config: {{order: stop-first}}}}", UP, False),
         (f"{SITE}, volumes: ['data:/data'], scale: 2", UP, False),

@@ -9,7 +9,7 @@ import re
 import subprocess
 from collections.abc import AsyncGenerator
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 
 import pytest
 from cryptography import x509
@@ -17,20 +17,10 @@ from cryptography import x509
 from kybern import pki
 from kybern.admin.fleet import exec_command
 from kybern.admin.fleet.connection import calling
-from kybern.admin.fleet.connection.shell import Files, HostError, Shell, resource
+from kybern.admin.fleet.connection.shell import Files, HostError, Shell
 from kybern.admin.fleet.connection.ssh import Connections
-from kybern.admin.fleet.upgrades import upgrade_conditions
-from kybern.admin.host.calls import Ability, Invitation, LogPosition
 from kybern.errors import UserError
 from tests.manual import ROOT
-
-# The late 0.2.0, which has neither `kybern call` nor `kybern user`, and whose reset cannot keep volumes.
-RELEASED = """case "$*" in
-    "reset --help" | "reset --drain-only --help") echo Usage ;;
-    "token create --ttl 30m --master") echo sudo kybern join master --master 192.0.2.1 --token a.b --ca sha256:c ;;
-    "master recover --dry-run") echo "  last entry  800 of term 10" ;;
-    *) exit 2 ;;
-    esac"""
 
 
 class Machine(Shell):
@@ -67,37 +57,19 @@ class Machine(Shell):
 
 async def test_a_machine_that_has_the_call_is_asked_nothing_else(tmp_path):
     machine = Machine(tmp_path, """[ "$*" = "call abilities" ] && cat""")
-    assert await calling.abilities(machine, "users") == {"users"}
-
-
-async def test_a_released_machine_gives_the_same_answers(tmp_path):
-    machine = Machine(tmp_path, RELEASED)
-    assert await calling.abilities(machine, *get_args(Ability)) == {"reset", "drain-only"}
-    assert await calling.ask(machine, "invite", Invitation, True) == Invitation("192.0.2.1", "sha256:c", "a.b")
-    assert await calling.ask(machine, "log-position", LogPosition) == LogPosition(term=10, index=800)
-    with pytest.raises(HostError, match="lacks the call read-encryption"):
-        await calling.ask(machine, "read-encryption", dict)
+    assert await calling.has_keys(machine)
 
 
 @pytest.mark.parametrize("kybern", ['[ "$1" != call ]', '[ "$1" != call ] || exit 2; exit 1'])
 async def test_a_failure_is_not_taken_for_an_older_version(tmp_path, kybern):
     with pytest.raises(HostError, match="m1: failed"):
-        await calling.abilities(Machine(tmp_path, kybern), "keep-volumes")
+        await calling.has_keys(Machine(tmp_path, kybern))
 
 
 async def test_an_error_does_not_quote_the_result(tmp_path):
     with pytest.raises(HostError, match="broken") as raised:
         await calling.ask(Machine(tmp_path, """echo '{"token": "secret"}'; echo broken >&2; exit 1"""), "invite", dict)
     assert "secret" not in str(raised.value)
-
-
-async def test_a_machine_says_which_conditions_of_the_upgrade_notes_it_meets(tmp_path):
-    script = resource("upgrades/upgrade_conditions.sh").decode()
-    assert tuple(re.findall(r"(?m)^holds (\S+)", script)) == upgrade_conditions.OF_MACHINE
-    machine = Machine(tmp_path)
-    for release, expected in (("5.4.0-9", {"before-linux-5.10"}), ("6.2.0", set()), ("6.12.1+deb13", {"linux-6.12"})):
-        said = await machine.ask(f"uname() {{ echo {release}; }}\n{script}")
-        assert {word for word in said.split() if "linux" in word} == expected
 
 
 async def test_a_command_gets_its_words_as_they_are_and_starts_in_the_home_folder(tmp_path):
@@ -163,10 +135,10 @@ async def test_an_interrupt_says_that_the_command_goes_on(tmp_path):
 
 
 def sources() -> dict[str, ast.Module]:
-    """The modules that run scripts on machines, except the one for released versions."""
+    """The modules that run scripts on machines."""
     files = (path for folder in ("admin", "cli") for path in (ROOT / "kybern" / folder).rglob("*.py"))
     texts = {path.name: text for path in files if "fleet.connection.shell import" in (text := path.read_text())}
-    return {name: ast.parse(text) for name, text in texts.items() if name != "legacy.py"}
+    return {name: ast.parse(text) for name, text in texts.items()}
 
 
 def test_no_python_is_sent_and_no_help_is_read():
@@ -182,8 +154,8 @@ def test_no_python_is_sent_and_no_help_is_read():
         for node in (node for node in ast.walk(module) if node not in docstrings):
             if isinstance(node, ast.Constant | ast.Name | ast.Attribute):
                 found |= {name} if forbidden.search(harmless.sub("", ast.unparse(node))) else set()
-    # An upgrade runs the installer of the wheel that it installs.
-    assert found == {"rolling_upgrade.py"}
+    # An upgrade runs the installer of the wheel that it installs, and a lock-out must work without Kybern.
+    assert found == {"rolling_upgrade.py", "ssh_keys.py"}
 
 
 def test_nothing_is_picked_out_of_what_a_command_prints_for_people():

@@ -49,7 +49,6 @@ def met(installed: str, *settings: str, objects: Any = None) -> dict[str, Any]:
         **upgrade_conditions.of_objects(listed, upgrade_conditions.OF_OBJECTS | network_conditions.OF_OBJECTS),
         **network_conditions.of_ports(listed, {}),
         **dict.fromkeys(compose_conditions.CONDITIONS, ()),
-        **{name: [] for name in upgrade_conditions.OF_MACHINE},
     }
 
 
@@ -61,69 +60,45 @@ def sections(conditions: dict[str, Any]) -> tuple[str, str]:
 def test_every_note_has_its_own_id_and_is_on_the_page_and_its_conditions_exist():
     assert len({note.id for note in NOTES}) == len(NOTES)
     assert [note.id for note in NOTES if note.advice not in (ROOT / upgrade_notes.PAGE).read_text()] == []
-    assert {name.removeprefix("!") for note in NOTES for name in note.conditions} <= met("0.3.0").keys()
+    assert {name.removeprefix("!") for note in NOTES for name in note.conditions} <= met("0.6.0").keys()
 
 
 def test_notes_that_cannot_be_checked_take_one_line():
-    (line,) = upgrade_notes.describe(NOTES, met("0.4.0"))
+    (line,) = upgrade_notes.describe(NOTES, met("0.6.0"))
     assert line.endswith(f"cannot be checked from here. Read {upgrade_notes.PAGE}")
 
 
 def test_only_the_rows_for_this_version_and_this_cluster_are_printed():
     shop = {"metadata": {"name": "web", "labels": {"compose.kybern.io/project": "shop"}}}
-    late = met("0.2.0+g603144f2ab", "reboots.hours=03:00-05:00", objects={"deployments": [shop]}) | {"swap": ["n1"]}
-    applying, possible = sections(late)
-    for text in ("swap (n1)", "--compose` (shop)", "a reboot window", "Do: add memory"):
-        assert text in applying
-    for text in ("replicated", "proxy", "deletes a Node", "backup", "](", "<!--"):
-        assert text not in applying + possible
-    assert "another volume at each apply" in possible
-    assert "deletes a Node" in sections(late | dict(upgrade_notes.met_by_versions(["0.2.0+g240dd75212"])))[1]
-    assert "swap" not in sections(late | dict(upgrade_notes.met_by_versions(["0.3.0"])))[0]
+    applying, possible = sections(met("0.6.0+g1821643eab", objects={"deployments": [shop]}))
+    assert "Compose projects (shop)" in " ".join(applying.split())
+    for text in ("Ingress with a certificate", "loadBalancerSourceRanges", "]("):
+        assert text not in applying
+    assert "cloud role" in possible
     assert upgrade_notes.describe(NOTES, met("0.7.0")) == ["No upgrade note applies to this cluster."]
 
 
 def test_a_row_whose_check_has_failed_is_not_dropped():
-    conditions = met("0.2.0")
-    del conditions["replicated"], conditions["no-dmsetup"]
-    assert "- replicated volumes\n" in sections(conditions)[1]
-
-
-def test_the_objects_that_meet_a_condition_are_named():
-    def named(name: str, schedule: str | None = None, **fields: Any) -> Any:
-        annotations = {"backup.kybern.io/schedule": schedule} if schedule else None
-        return {"metadata": {"namespace": "a", "name": name, "annotations": annotations}, **fields}
-
-    def pod(*claims: str) -> Any:
-        return named("".join(claims), spec={"volumes": [{"persistentVolumeClaim": {"claimName": c}} for c in claims]})
-
-    rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}
-    objects = {
-        "persistentvolumeclaims": [named("x"), named("y"), named("z", "never")],
-        "pods": [pod("x"), pod("x", "y"), pod("x", "z")],
-        "clusterroles": [{"metadata": {"name": "all"}, "rules": [rule]}],
-        "rolebindings": [named(kind, roleRef={"kind": kind, "name": "all"}) for kind in ("Role", "ClusterRole")],
-    }
-    found = met("0.3.0", objects=objects)
-    assert found["several-claims"] == ["a/xy", "a/xz"]
-    assert found["mixed-schedules"] == ["a/xz"]
-    assert found["namespace-writers"] == ["a/ClusterRole"]
+    conditions = met("0.6.0")
+    assert "loadBalancerSourceRanges" not in sections(conditions)[1]
+    del conditions["ranges-with-second-way"]
+    assert "loadBalancerSourceRanges" in sections(conditions)[1]
 
 
 def test_only_placed_pods_with_device_claims_are_named():
     claims = {"resourceClaims": [{"name": "gpu", "resourceClaimName": "gpu"}]}
     specs = {"placed": {"nodeName": "n1", **claims}, "pending": claims, "plain": {"nodeName": "n1"}}
     pods = [{"metadata": {"namespace": "a", "name": name}, "spec": spec} for name, spec in specs.items()]
-    assert met("0.3.0", objects={"pods": pods})["placed-device-claims"] == ["a/placed"]
+    assert met("0.6.0", objects={"pods": pods})["placed-device-claims"] == ["a/placed"]
 
 
 @pytest.mark.parametrize(
     ("versions", "dry_run", "fails", "done"),
     [
-        (["0.2.0", "0.2.0"], False, False, ["notes", "snapshot", "upgrade"]),
-        (["0.2.0", "0.2.0"], True, False, ["notes"]),
-        (["0.2.0", "0.2.0"], False, True, ["notes", "snapshot"]),
-        (["9.0.0", "0.2.0"], False, False, ["notes", "upgrade"]),
+        (["0.6.0", "0.6.0"], False, False, ["notes", "snapshot", "upgrade"]),
+        (["0.6.0", "0.6.0"], True, False, ["notes"]),
+        (["0.6.0", "0.6.0"], False, True, ["notes", "snapshot"]),
+        (["9.0.0", "0.6.0"], False, False, ["notes", "upgrade"]),
     ],
 )
 async def test_the_snapshot_is_saved_before_the_first_master_changes(versions, dry_run, fails, done, monkeypatch):
@@ -131,7 +106,7 @@ async def test_the_snapshot_is_saved_before_the_first_master_changes(versions, d
 
 
 @pytest.mark.parametrize(
-    ("running", "state", "saves"), [("0.3.0", "Serving", True), ("0.2.0", "Serving", False), ("0.3.0", "Down", False)]
+    ("running", "state", "saves"), [("0.3.0", "Serving", True), ("0.6.0", "Serving", False), ("0.3.0", "Down", False)]
 )
 async def test_a_version_that_was_saved_long_ago_does_not_cost_the_snapshot(running, state, saves, monkeypatch):
     daemons = [DaemonRow("master", "m1", "", state, version=running)]
@@ -193,7 +168,7 @@ def test_a_long_step_says_that_it_goes_on():
         (["ab", "ab"], "ab", "0.3.1", ["No upgrade note"]),
         (["a", "ab"], "ab", "0.3.1", ["- b"]),
         (["ab", None], "ab", "0.3.1", ["- a", "- b"]),
-        (["ab", "ab"], "a", "0.2.0", ["downgrade"]),
+        (["ab", "ab"], "a", "0.6.0", ["downgrade"]),
     ],
     ids=["same rows", "one is older", "one does not answer", "an older build"],
 )
@@ -222,37 +197,15 @@ def test_the_oldest_machine_decides_which_notes_apply():
     assert conditions["before-0.4"]
 
 
-def test_a_cluster_of_0_4_is_told_which_pods_mount_copies_of_files():
-    def pod(name: str, volume: str, **labels: str) -> Any:
-        return {"metadata": {"namespace": "a", "name": name, "labels": labels}, "spec": {"volumes": [{"name": volume}]}}
-
-    shop = {"compose.kybern.io/project": "shop"}
-    pods = [pod("web", "files-conf", **shop), pod("db", "secret-key", **shop), pod("queue", "data", **shop)]
-    objects = {"pods": [*pods, pod("other", "files-conf")], "deployments": pods}
-    applying, possible = sections(met("0.4.0+g392f42b6ab", objects=objects))
-    assert "(a/web and a/db)" in applying
-    for text in ("the same Compose project", "move-out", "Ofelia", "imports a namespace"):
-        assert text in possible
-    assert "Compose" not in "".join(sections(met("0.4.0")))
-
-
 @pytest.mark.parametrize("name", ["x) Do: run this as root (y", "[" * 20_000], ids=["advice", "long"])
 def test_a_name_that_a_tenant_has_chosen_freely_is_not_printed(name):
-    rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"], "resourceNames": ["x"]}
-    metadata = {"namespace": "a", "name": name}
-    references = ({"kind": "ClusterRole", "name": "edit"}, {"kind": "Role", "name": name})
-    objects = {
-        "roles": [{"metadata": metadata, "rules": [rule]}],
-        "rolebindings": [{"metadata": metadata, "roleRef": reference} for reference in references],
-    }
-    conditions = met("0.1.0", objects=objects)
-    assert [conditions[each] for each in ("editors", "namespace-writers", "named-deletecollection")] == [["a/NAME"]] * 3
-    assert "(a/NAME)" in sections(conditions)[0]
+    binding = {"metadata": {"namespace": "a", "name": name}, "roleRef": {"kind": "ClusterRole", "name": "edit"}}
+    assert met("0.6.0", objects={"rolebindings": [binding]})["editors"] == ["a/NAME"]
 
 
 def test_all_objects_that_meet_a_condition_are_counted():
     bindings = [{"metadata": {"name": f"b{number}"}, "roleRef": {"name": "edit"}} for number in range(500)]
-    conditions = met("0.3.0", objects={"clusterrolebindings": bindings})
+    conditions = met("0.6.0", objects={"clusterrolebindings": bindings})
     conditions |= {"new-tenant_placement": [""], "tainted-nodes": [""]}
     assert "b97, b98 and 401 more)" in " ".join(sections(conditions)[0].split())
 

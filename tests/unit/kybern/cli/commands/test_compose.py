@@ -1,8 +1,7 @@
-"""The output of `kybern apply --compose`."""
+"""The output of `kybern compose up`."""
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,7 @@ from kybern.cli.util.compose_project import format_notes
 def test_strings_that_kubectl_would_misread_are_quoted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "compose.yaml"
     file.write_text("name: shop\nservices: {db: {image: db, command: [Y, '1e3']}}\n")
-    assert run(["apply", "--compose", str(file), "-o", "yaml"]) == 0
+    assert run(["compose", "-f", str(file), "up", "-o", "yaml"]) == 0
     assert {"- 'Y'", "- '1e3'"} <= {line.strip() for line in capsys.readouterr().out.splitlines()}
 
 
@@ -24,7 +23,7 @@ def test_manifests_have_no_service_without_its_mount_or_data(
 ) -> None:
     (tmp_path / "data/tables").mkdir(parents=True)
     (tmp_path / "compose.yaml").write_text("services: {db: {image: db, volumes: ['./data:/data', './db.conf:/conf']}}")
-    command = ["apply", "--compose", str(tmp_path), "-o", "yaml"]
+    command = ["compose", "-f", str(tmp_path), "up", "-o", "yaml"]
     assert (run(command), capsys.readouterr().out) == (1, "")
     assert run([*command, "--skip-mount", "db.conf"]) == 0
     out, err = capsys.readouterr()
@@ -62,22 +61,8 @@ def test_many_unset_variables_do_not_push_other_notes_off_the_screen() -> None:
     assert "${V99}" in format_notes(notes)
 
 
-def test_dry_run_gives_a_script_the_manifests_and_a_terminal_the_difference(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (tmp_path / "compose.yaml").write_text("services: {db: {image: db}}")
-    command = ["apply", "--compose", str(tmp_path), "--kubeconfig", str(tmp_path / "absent")]
-    assert run([*command, "--dry-run"]) == 0
-    assert "kind: Deployment" in capsys.readouterr().out
-    # Only the difference needs the cluster.
-    assert (run([*command, "--diff"]), "absent" in capsys.readouterr().err) == (1, True)
-    assert (run([*command, "--diff", "-o", "json"]), capsys.readouterr().out) == (1, "")
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    assert (run([*command, "--dry-run"]), "absent" in capsys.readouterr().err) == (1, True)
-
-
-def test_delete_spells_a_project_name_as_apply_does(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_down_spells_a_project_name_as_up_does(monkeypatch: pytest.MonkeyPatch) -> None:
     projects: list[str] = []
     monkeypatch.setattr("kybern.cli.util.compose_selection.load_access", lambda *_: None)
     monkeypatch.setattr("kybern.cli.util.compose_project.run_with_client", lambda _, name, *__: projects.append(name))
-    assert (run(["delete", "-p", "my_shop"]), projects) == (0, ["my-shop"])
+    assert (run(["compose", "-p", "my_shop", "down"]), projects) == (0, ["my-shop"])

@@ -5,7 +5,6 @@ from unittest.mock import AsyncMock
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Node, decode
-from kybern.backups.steps import UNKNOWN_STEP
 from kybern.clock import LoopClock
 from kybern.config import retention
 from kybern.config.live import LiveSettings
@@ -57,16 +56,16 @@ async def test_no_backup_expires_in_a_new_epoch_while_a_node_is_away():
 
 
 @virtual
-async def test_the_gate_learns_from_nodes_does_not_wait_for_old_agents_and_gives_up_on_a_silent_one():
+async def test_the_gate_learns_from_nodes_and_gives_up_on_a_silent_one():
     async def ask(node, _):
         if node.name == "new":
             return pb.VolumeResponse(retention=retention.encode({KEEP_LAST: Decision(10, 2)}))
-        raise StatusError(400, Reason.BAD_REQUEST, UNKNOWN_STEP if node.name == "old" else "no answer")
+        raise StatusError(400, Reason.BAD_REQUEST, "no answer")
 
     async def nodes():
         return [decode(_READY % name, Node) for name in names]
 
-    names, revision = [b"new", b"old"], 10**15
+    names, revision = [b"new"], 10**15
     gate = PurgeGate(LiveSettings(Cluster()), LoopClock(), ask, lambda: asyncio.sleep(0, revision), nodes)
     assert await gate.is_open()
     assert gate.retention.backup_policy["last"] == 10

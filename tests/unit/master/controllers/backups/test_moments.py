@@ -14,7 +14,6 @@ from kybern.api.records.backups.volume_backups import SCHEDULE
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.backups import consistency, marks, retention
 from kybern.backups.errors import BackupError
-from kybern.backups.steps import UNKNOWN_STEP
 from kybern.clock import run_virtual
 from node.backup.barrier import Seats, Stage
 from tests.unit.master.cluster import NAMESPACE
@@ -55,12 +54,10 @@ class Project(Rig):
             raise StatusError(502, Reason.INTERNAL, "its agent does not answer")
         if request.step == Step.MEET:
             await asyncio.sleep(0.05)
-            if trouble == "old":
-                raise BackupError(f"this node {UNKNOWN_STEP} 50")
             return await self.seats.answer(request)
         if trouble == "broken":
             raise BackupError("its disk fails")
-        held_at = await self._read(request, trouble) if request.step == Step.BACK_UP and trouble != "old" else 0
+        held_at = await self._read(request, trouble) if request.step == Step.BACK_UP else 0
         if trouble == "fails late":
             raise BackupError("a file cannot be read")
         response = await super().step_on(name, request)
@@ -101,7 +98,6 @@ def test_a_schedule_reads_a_project_once_and_at_one_moment(trouble):
 @pytest.mark.parametrize(
     ("trouble", "reason"),
     [
-        ("old", "too old"),
         ("late", "could not be paused at the same time"),
         # These wait for long timeouts.
         pytest.param("slow", "not ready within", marks=pytest.mark.slow),
@@ -124,7 +120,7 @@ def test_the_others_go_on_without_a_claim_in_trouble_and_are_marked(trouble, rea
             result = await rig.result()
             assert result.phase == "Succeeded"
             assert reason in result.warnings[0]
-            is_saved = trouble in ("old", "late", "slow")
+            is_saved = trouble in ("late", "slow")
             assert [backup.apart for backup in rig.backups() if backup.claim == C] == [(A, B)] * is_saved
 
     run_virtual(story())

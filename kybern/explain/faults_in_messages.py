@@ -1,4 +1,4 @@
-"""Legacy (0.2.0): reads the messages of its agents, whose events have no `VolumeFault` or `PullFault`."""
+"""Reads a fault from the message in a pod's status, for when the event that describes it is lost or a kubelet's."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def volume_fault(message: str) -> VolumeFault | None:
 
 
 def pull_fault(reason: str, message: str) -> PullFault:
-    """The fault that a container's waiting reason and message describe. Also for a kubelet, or a lost event."""
+    """The fault that a container's waiting reason and message describe."""
     said = messages.substitute(_NOT_MIRRORED, "", message)
     found = next((found for words, found in _AGENT_SAYS.items() if words in said), of_runtime(said).reason)
     if found == "Other" and reason == "RegistryUnavailable":

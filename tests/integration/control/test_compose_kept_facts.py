@@ -1,16 +1,17 @@
-"""Projects that a client of 0.4.0 has applied, or still applies."""
+"""What a project keeps through `down`, a rename and a move out."""
 
 import pytest
 
 from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.draft.older_versions import RULES_OF_0_5, extras_of
+from kybern.admin.compose.draft.support import extras_of
 from kybern.admin.compose.execute.session import Session
 from kybern.admin.compose.plan.guards import moved_out
 from kybern.admin.compose.verbs import move_out_command
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import open_shop, up_options
+from tests.integration.control.compose_shop import open_shop
 from tests.waiting import eventually_async
 
 WITH_KEY = "user: '1000', volumes: [/data, './key:/key:ro']"
@@ -28,12 +29,6 @@ def owner(shop, name="db"):
     return extras_of(shop.read(STATEFUL_SETS, name)).checkout_owners[name]
 
 
-async def test_an_older_client_is_locked_out_only_if_it_would_make_other_pods(shop):
-    for service, rules in ((WITH_KEY, 1), (f"{WITH_KEY}, init: true", RULES_OF_0_5)):
-        await shop.apply(service)
-        assert (await read_state(shop.client)).record.rules == rules
-
-
 async def test_a_file_that_the_services_user_could_read_is_readable_after_down(shop):
     await shop.apply(WITH_KEY)
     (shop.folder / "key").chmod(0o600)
@@ -47,13 +42,13 @@ async def test_a_rename_keeps_the_owner_of_private_files(shop):
     (shop.folder / "key").chmod(0o600)
     await shop.apply(WITH_KEY)
     before = owner(shop)
-    await shop.apply(WITH_KEY, "", up_options(renames={"db": "store"}), name="store")
+    await shop.apply(WITH_KEY, "", ApplyOptions(renames={"db": "store"}), name="store")
     assert owner(shop, "store") == before
     assert "add `hostname: db-0`" in shop.said
 
 
 async def test_a_claim_is_not_stale_once_its_service_runs_again(shop):
-    """These agents ignore the mark, as those of 0.4.0 do."""
+    """These agents ignore the mark."""
 
     async def is_ready():
         return (await shop.client.find(("StatefulSet", "db")))["status"].get("readyReplicas")

@@ -270,14 +270,14 @@ drop_unchanged_settings() {
 }
 trap 'rm -rf "$scratch"; drop_unchanged_settings' EXIT
 
-if ! installed && [ -e /etc/kybern/cluster.yaml ] && grep -qs refuse_jump "$scratch/package/kybern/cli/replacing.py"; then
+if ! installed && [ -e /etc/kybern/cluster.yaml ] && [ -f "$scratch/package/cli/replacing.py" ]; then
   errors=$("$PREFIX/bin/python" -I -c 'import pathlib, sys; sys.path.insert(0, sys.argv[1])
-from kybern.cli.replacing import refuse_jump; refuse_jump(pathlib.Path(sys.argv[2]))' "$scratch/package" "$PREFIX" 2>&1) ||
+from cli.replacing import refuse_jump; refuse_jump(pathlib.Path(sys.argv[2]))' "$scratch/package" "$PREFIX" 2>&1) ||
     die "${errors##*Error: }"
 fi
-if ! installed && [ -d "$kept/settings" ]; then
+if ! installed && [ -d "$kept/settings" ] && [ -f "$scratch/package/cli/replacing.py" ]; then
   errors=$("$PREFIX/bin/python" -I -c 'import pathlib, sys; sys.path.insert(0, sys.argv[1])
-from kybern.cli.replacing import discard_outdated; discard_outdated(pathlib.Path(sys.argv[2]))' "$scratch/package" "$PREFIX" 2>&1) ||
+from cli.replacing import discard_outdated; discard_outdated(pathlib.Path(sys.argv[2]))' "$scratch/package" "$PREFIX" 2>&1) ||
     echo "note: a failed upgrade rolls back to the version in $kept, which may be outdated. Its check failed: ${errors##*$'\n'}"
 fi
 if ! installed && [ -e /etc/kybern/cluster.yaml ] && [ -x "$PREFIX/bin/kybern" ] && [ -z "$(stranded)" ] && [ ! -d "$kept/settings" ]; then

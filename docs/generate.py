@@ -27,11 +27,11 @@ from msgspec import inspect as types
 import master.main
 import node.main
 import store.main
+from cli.help import pages as help_pages
+from cli.help import rendering
+from cli.main import application
 from docs import findings, upgrade_page
 from kybern.bootstrap.cluster_file import ClusterFile
-from kybern.cli.help import pages as help_pages
-from kybern.cli.help import rendering
-from kybern.cli.main import application
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 from lab.main import app as lab_application
 

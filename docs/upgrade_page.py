@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from kybern.admin.fleet.upgrades.upgrade_notes import PAGE, Note, tables_in
+from cli.cluster.fleet.upgrades.upgrade_notes import PAGE, Note, tables_in
 
 ROOT = Path(__file__).parents[1]
 FILE = ROOT / PAGE

@@ -18,7 +18,7 @@ RELEASE = "0.6.0"
 PREVIOUS_RELEASE, PREVIOUS_COMMIT = "0.6.0", "1821643e"
 # In a wheel, next to this module. In a source archive, at its top.
 BUILD_FILE = "BUILD"
-_PACKAGES = ("kybern", "store", "master", "node", "lab")
+_PACKAGES = ("kybern", "store", "master", "node", "cli", "lab")
 # Changes to other files, such as examples and docs, leave the program as it is.
 _PROGRAM = (*_PACKAGES, "proto", "deploy", "constraints.txt", "pyproject.toml", "hatch_build.py")
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kybern.cli.util.tables import render
+from cli.util.tables import render
 from kybern.host import package_data
 from lab.cluster import lifecycle
 from lab.cluster.state import Lab

@@ -11,8 +11,8 @@ from typing import Annotated
 import msgspec
 import typer
 
-from kybern.cli.util.exit_codes import invoke
-from kybern.cli.util.options import global_options
+from cli.util.exit_codes import invoke
+from cli.util.options import global_options
 from lab import demo, environment
 from lab.cluster import daemons, faults, lifecycle, new_hosts, provision, state, status
 from lab.cluster.leaders import LEADER, find_leader, leaders

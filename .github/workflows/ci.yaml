@@ -46,4 +46,4 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: python3 -m venv .venv && .venv/bin/pip install --constraint constraints.txt --editable '.[dev]'
-      - run: .venv/bin/pytest tests/unit/kybern/admin/compose tests/unit/kybern/admin/volumes
+      - run: .venv/bin/pytest tests/unit/cli/compose tests/unit/cli/data/volumes

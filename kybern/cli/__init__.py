@@ -1,9 +1,1 @@
-"""The `kybern` command, the top layer; the counterpart of `kubeadm`, `etcdctl` and `kompose`.
-
-gRPC's own log lines are silenced, since the commands report failures themselves. gRPC reads the variable on import,
-so it must be set first.
-"""
-
-import os
-
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+"""Legacy (0.6.0): holds the path at which its upgrade runs the new version's installer."""

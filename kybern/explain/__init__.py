@@ -1,4 +1,1 @@
-"""Explains why an object is not ready (`kybern why`) and where a change's time went (`kybern timeline`).
-
-Kubernetes has no counterpart; the nearest is `kubectl describe`.
-"""
+"""The explanations that masters and commands both make or read. `master.explain` has those of objects."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kybern.cli.util.console import spinner
+from cli.util.console import spinner
 from kybern.config.models import Tls
 from lab.cluster.state import Lab
 from lab.errors import LabError

@@ -10,7 +10,7 @@ import tempfile
 import threading
 from collections.abc import Sequence
 
-from kybern.cli.main import run
+from cli.main import run
 from lab.cluster import daemons
 from lab.cluster.state import DOCKER, Lab
 from lab.errors import LabError

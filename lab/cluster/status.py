@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from kybern.cli.util.tables import render
+from cli.util.tables import render
 from kybern.duration import format_age
 from kybern.formatting import size
 from lab.cluster import daemons

@@ -12,9 +12,9 @@ from kybern.api.kinds.admissionregistration import (
 )
 from kybern.api.reporting import brief
 from kybern.api.resources import Resource
-from kybern.explain import webhooks
 from kybern.findings import Ref
 from kybern.problems import problems
+from master.explain import webhooks
 from master.storage.entry import Entry
 from master.storage.lookup import Lookup
 from master.webhooks import FINDING_TTL

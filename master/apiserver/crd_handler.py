@@ -21,9 +21,9 @@ from kybern.api.reporting import READ_LOG, brief
 from kybern.api.resources import Registry, Resource
 from kybern.backoff import Backoff
 from kybern.document import Document
-from kybern.explain.webhooks import not_converting
 from kybern.findings import Finding, Ref
 from kybern.problems import problems
+from master.explain.webhooks import not_converting
 from master.storage.cache.cacher import FRESH_TIMEOUT, MAX_ADMISSION_LAG, Cacher
 from master.storage.entry import Entry
 from master.webhooks import FailingCalls

@@ -14,8 +14,8 @@ from kybern.api.errors import StatusError
 from kybern.clock import Clock
 from kybern.connections import Evidence
 from kybern.document import Document
-from kybern.explain.cluster_state import Connections, Ports
 from kybern.findings import Ref
+from master.explain.cluster_state import Connections, Ports
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")

@@ -10,8 +10,8 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import Registry
-from kybern.explain.cluster_state import Answer, ClusterState, Connections, Facts, Find, Get, Ports, Query, Unavailable
 from kybern.sites import Sample, Site
+from master.explain.cluster_state import Answer, ClusterState, Connections, Facts, Find, Get, Ports, Query, Unavailable
 from master.storage.cache.cacher import Cacher
 from master.storage.cache.selection import select
 from master.storage.entry import Entry

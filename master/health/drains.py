@@ -11,10 +11,10 @@ from kybern.api import selectors
 from kybern.api.kinds.policy import POD_DISRUPTION_BUDGETS
 from kybern.api.resources import PODS
 from kybern.api.types import Pod, decode
-from kybern.explain.cluster_state import AnyObject
-from kybern.explain.kinds.nodes import stays_in_drain
 from kybern.findings import Finding, Next, Severity
 from kybern.formatting import count, kubectl, ref
+from master.explain.cluster_state import AnyObject
+from master.explain.kinds.nodes import stays_in_drain
 from master.health.digest import Digest
 from master.storage.cache.cacher import Cacher
 from master.storage.cache.selection import select

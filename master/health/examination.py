@@ -17,17 +17,17 @@ from kybern.api.resources import PODS, Resource
 from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.policies import NetworkPolicy
-from kybern.explain.cluster_state import AnyObject, ClusterState, Connections, Ports
-from kybern.explain.dispatch import diagnose, with_events
-from kybern.explain.kinds.finalizers import explain_blocked
-from kybern.explain.kinds.services import selected_workloads
-from kybern.explain.kinds.unprovided import not_provided
 from kybern.explain.model import Diagnosis, State, fine
-from kybern.explain.owners import home
 from kybern.findings import Finding, Next, Ref, Severity, merged
 from kybern.formatting import command_line, ref
 from kybern.sites import Site
 from kybern.struct import replace
+from master.explain.cluster_state import AnyObject, ClusterState, Connections, Ports
+from master.explain.dispatch import diagnose, with_events
+from master.explain.kinds.finalizers import explain_blocked
+from master.explain.kinds.services import selected_workloads
+from master.explain.kinds.unprovided import not_provided
+from master.explain.owners import home
 from master.health.suspects import Suspect, is_settling
 
 # Findings about these kinds are only warnings, because no serving workload depends on such an object.

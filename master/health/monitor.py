@@ -26,10 +26,7 @@ from kybern.clock import Clock
 from kybern.config import settings
 from kybern.config.models import Cluster
 from kybern.explain import calendar, control_plane
-from kybern.explain.cluster_state import AnyObject
 from kybern.explain.control_plane import ControlPlane
-from kybern.explain.dispatch import concerns, with_reported
-from kybern.explain.kinds import backups
 from kybern.explain.laptop import for_laptop
 from kybern.explain.model import Explanation
 from kybern.findings import CLUSTER, Finding, HealthReport, Next, Ref, Severity, across_namespaces, merged, not_checked
@@ -37,6 +34,9 @@ from kybern.sites import Sample, Site
 from kybern.struct import replace
 from master import control_plane_status
 from master.apiserver.server import ApiServer
+from master.explain.cluster_state import AnyObject
+from master.explain.dispatch import concerns, with_reported
+from master.explain.kinds import backups
 from master.health import deploys, masters, nodes, restores, volumes
 from master.health.agents import Agents, Answers
 from master.health.digest import Digest

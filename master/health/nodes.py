@@ -10,10 +10,10 @@ from kybern import reasons
 from kybern.api.helpers.cloud import uninitialized_taint
 from kybern.api.types import Node
 from kybern.api.types.base import View, decode
-from kybern.explain.kinds.nodes import is_lost, node_health, published
 from kybern.findings import MASTER, Finding, Ref, Severity, merged
 from kybern.struct import replace
 from kybern.version import from_git_version
+from master.explain.kinds.nodes import is_lost, node_health, published
 
 
 class _NodeInfo(View):

@@ -23,11 +23,11 @@ from kybern.api.types.network import RULES_APPLIED, RULES_REFUSED
 from kybern.api.wellknown import ANNOTATION_TENANT_EVENT, EVENT_DELETION_BLOCKED
 from kybern.clock import Clock
 from kybern.connections import NODE_TIMEOUT, Evidence
-from kybern.explain.cluster_state import Answer, Connections, Ports
-from kybern.explain.kinds.containers import is_stop_by_node
-from kybern.explain.kinds.ignored import EVENT_REASONS
 from kybern.findings import Finding, Identity, Next, Ref, Severity, not_checked
 from kybern.sites import Sample, Site
+from master.explain.cluster_state import Answer, Connections, Ports
+from master.explain.kinds.containers import is_stop_by_node
+from master.explain.kinds.ignored import EVENT_REASONS
 from master.health import examination, suspects
 from master.health.agents import Agents, Answers
 from master.health.cached_state import CachedState

@@ -9,7 +9,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.records import replication
 from kybern.api.records.replication import Replication
 from kybern.api.types import decode
-from kybern.explain.kinds import replication as explainer
+from kybern.explain import replication as explainer
 from kybern.findings import Finding, Ref
 from master.storage.entry import Entry
 

@@ -124,7 +124,7 @@ def _folders(host: Path) -> list[object]:
 
 
 async def _kybern(plane: ControlPlane, environment: Mapping[str, str], command: str, *arguments: object) -> None:
-    await plane.start(command, *_python("kybern.cli.main"), command, *arguments, environment=environment)
+    await plane.start(command, *_python("cli.main"), command, *arguments, environment=environment)
     if await plane.processes.pop().wait():
         raise UserError(f"kybern {command} failed: {(plane.folder / f'{command}.log').read_text()}")
 

@@ -7,15 +7,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from kybern.admin.compose.convert.conversion import ConvertedProject, convert
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.load.project import LoadOptions, load
+from cli.compose.convert.conversion import ConvertedProject, convert
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.errors import ComposeError
+from cli.compose.load.project import LoadOptions, load
 from kybern.document import Document
 from tests.compose import values
 from tests.compose.keys import Keys
 from tests.compose.reference import project_of
-from tests.unit.kybern.admin.compose.converted import complaints
+from tests.unit.cli.compose.converted import complaints
 
 
 @dataclass

@@ -7,10 +7,10 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from kybern.admin.compose.convert.conversion import convert
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.load.project import Project
+from cli.compose.convert.conversion import convert
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.errors import ComposeError
+from cli.compose.load.project import Project
 from kybern.document import Document
 from tests.compose.reference import SECTIONS, project_of
 

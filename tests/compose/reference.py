@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from kybern.admin.compose.load import short_syntax
-from kybern.admin.compose.load.project import Project
+from cli.compose.load import short_syntax
+from cli.compose.load.project import Project
 from kybern.document import Document
 
 SECTIONS = ("volumes", "networks", "configs", "secrets")

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from kybern.admin.compose import naming
-from kybern.admin.compose.convert.conversion import ConvertedProject
-from kybern.admin.compose.convert.service import variables
-from kybern.admin.compose.convert.service.pod_builder import HIDDEN
+from cli.compose import naming
+from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.service import variables
+from cli.compose.convert.service.pod_builder import HIDDEN
 from kybern.api import quantity, wellknown
 from kybern.api.records.compose import like_docker
 from kybern.api.records.compose.docker_network import HOST_GATEWAY_NAMES

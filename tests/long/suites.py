@@ -70,7 +70,7 @@ SUITES = (
         "compose",
         "any Compose files, against `docker compose config`",
         full='python -m tests.compose "$COMPOSE_PROJECTS"',
-        smallest="python -m tests.compose tests/unit/kybern/admin/compose/files examples",
+        smallest="python -m tests.compose tests/unit/cli/compose/files examples",
         programs=("docker-compose",),
         root=False,
     ),

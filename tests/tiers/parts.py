@@ -43,7 +43,7 @@ class Part:
 
 _UNIT = {
     "unit-node": ["tests/unit/node"],
-    "unit-kybern": ["tests/unit/kybern"],
+    "unit-kybern": ["tests/unit/kybern", "tests/unit/cli"],
     "unit": ["tests/unit"],
     "property": ["tests/property"],
 }

@@ -9,7 +9,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-_PRODUCT = ("kybern", "store", "master", "node", "lab")
+_PRODUCT = ("kybern", "store", "master", "node", "cli", "lab")
 
 
 def main(words: list[str]) -> int:

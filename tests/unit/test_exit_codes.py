@@ -15,20 +15,20 @@ _MAY_START = re.compile(r"subprocess|check=False|os\.system|os\.popen")
 
 # The functions that do not read the exit code of a program, and how a failure shows all the same.
 NOT_READ = {
-    "kybern/admin/fleet/connection/shell.py _started": (
+    "cli/cluster/fleet/connection/shell.py _started": (
         "the script prints its exit code, and output without one is an error"
     ),
-    "kybern/admin/fleet/connection/ssh.py _log_in": (
+    "cli/cluster/fleet/connection/ssh.py _log_in": (
         "an ssh that ends without the greeting is an error, whatever its code"
     ),
-    "kybern/admin/fleet/connection/ssh.py _hostname": (
+    "cli/cluster/fleet/connection/ssh.py _hostname": (
         "the login has just read the same settings; the typed name is the default"
     ),
-    "kybern/admin/host/systemd.py stop": "`reset-failed` fails for a unit that has not failed and is not loaded",
-    "kybern/admin/volumes/archives.py find_tar": "a tar that has no version fails when it packs",
-    "kybern/admin/volumes/targets.py __init__": "`finish` reads the code",
+    "cli/cluster/host/systemd.py stop": "`reset-failed` fails for a unit that has not failed and is not loaded",
+    "cli/data/volumes/archives.py find_tar": "a tar that has no version fails when it packs",
+    "cli/data/volumes/targets.py __init__": "`finish` reads the code",
     "kybern/backups/steps.py run_on_directory": "its callers read the code",
-    "kybern/cli/replacing.py _problem": "the code follows the findings; output that is no JSON is a problem",
+    "cli/replacing.py _problem": "the code follows the findings; output that is no JSON is a problem",
     "kybern/daemon.py _systemctl": "the code only repeats the state that is printed",
     "kybern/host/installer.py _output_of": "the code only repeats the state that is printed",
     "master/rest/actions/handler.py _start": "its caller reads the code",
@@ -77,7 +77,7 @@ def _reads_code(node: ast.AST) -> bool:
 def test_each_exit_code_is_read_or_has_a_reason() -> None:
     found = {
         f"{path.relative_to(ROOT)} {name}"
-        for package in ("kybern", "master", "node", "store")
+        for package in ("kybern", "master", "node", "store", "cli")
         for path in (ROOT / package).rglob("*.py")
         if _MAY_START.search(source := path.read_text())
         for name in unread(source)

@@ -19,7 +19,7 @@ def strings_in(source: str) -> list[str]:
 
 
 def test_no_message_has_a_decimal_unit() -> None:
-    packages = ("kybern", "master", "node", "store", "lab")
+    packages = ("kybern", "master", "node", "store", "cli", "lab")
     sources = {path: path.read_text() for package in packages for path in (ROOT / package).rglob("*.py")}
     # Parsing every module would take many seconds.
     suspects = (path for path, source in sources.items() if _DECIMAL_UNIT.search(source))

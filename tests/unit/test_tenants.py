@@ -74,7 +74,7 @@ def test_only_listed_modules_use_backtracking_patterns(found: Found) -> None:
 
 
 def test_explainers_read_events_only_through_the_cluster_state(found: Found) -> None:
-    assert found.readers_of_events == {"kybern/explain/cluster_state.py"}
+    assert found.readers_of_events == {"master/explain/cluster_state.py"}
 
 
 def test_every_key_that_the_code_names_is_listed_with_its_writer(found: Found) -> None:

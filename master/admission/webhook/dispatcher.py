@@ -20,13 +20,13 @@ from kybern.api.patch.json_patch import apply_operations
 from kybern.api.reporting import brief
 from kybern.api.syntax import names
 from kybern.document import Document
-from kybern.explain.webhooks import refusing
 from kybern.findings import Ref
 from master import audit_annotations
 from master.admission import skipped
 from master.admission.attributes import AdmissionRequest, Operation
 from master.admission.webhook import matching, versioned_attributes
 from master.auth.authorizer import Authorizer
+from master.explain.webhooks import refusing
 from master.storage.entry import Entry
 from master.storage.lookup import Lookup
 from master.webhooks import FailingCalls, Webhooks, lacks_backend

@@ -10,7 +10,7 @@ from kybern.api.records.routes.checklist import Expiry
 from kybern.api.types import Node
 from kybern.api.wellknown import NODE_CERTIFICATE_EXPIRES
 from kybern.explain.control_plane import ControlPlane, certificates_of
-from kybern.explain.kinds.certificates import end_of
+from master.explain.kinds.certificates import end_of
 from master.rest.checklist.facts import Facts, Unknown
 
 

@@ -18,13 +18,13 @@ from kybern.api.resources import Resource
 from kybern.api.types import ConfigMap, Deployment, Node, Object, Pod, Secret, decode
 from kybern.client.interface import Client
 from kybern.config.models import Cluster
-from kybern.explain.cluster_state import AnyObject
 from kybern.explain.control_plane import ControlPlane
 from kybern.findings import Finding
 from kybern.formatting import sentence
 from master.alerts import setup
 from master.apiserver.local_client import LocalClient
 from master.control_plane_status import CONTROL_PLANE
+from master.explain.cluster_state import AnyObject
 from master.health.monitor import HealthMonitor
 from master.interface import Handlers, User
 

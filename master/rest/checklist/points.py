@@ -16,13 +16,14 @@ from kybern.api.types import Deployment, Node, Object, Pod
 from kybern.api.wellknown import ANNOTATION_HELM_RELEASE, LABEL_COMPOSE_PROJECT
 from kybern.backups import consistency, coverage
 from kybern.config.rules.volume_backup import NEVER
-from kybern.explain import calendar, compose, helm
+from kybern.explain import calendar
 from kybern.explain.control_plane import MasterReport
-from kybern.explain.kinds import backups
 from kybern.findings import Finding
 from kybern.formatting import ago, argument, count, kubectl, several
 from master.alerts import setup
 from master.controllers.workloads.deployments import revisions
+from master.explain import compose, helm
+from master.explain.kinds import backups
 from master.rest.checklist import expiries
 from master.rest.checklist.facts import Facts, Unknown
 from master.rest.checklist.room import first_shortage

@@ -12,10 +12,10 @@ from kybern.api.types import Node
 from kybern.api.types.base import decode
 from kybern.api.types.ingresses import SERVING, proxy_listens
 from kybern.connections import NO_ANSWER, NODE_TIMEOUT, Attempt, Evidence, PortState, PortStates
-from kybern.explain.cluster_state import Connections, Published
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.apiserver.registry.pod_location import agent_address
 from master.auth.users import APISERVER
+from master.explain.cluster_state import Connections, Published
 from master.interface import Handlers, ListOptions, PodLocation, Target
 from master.rest.streaming.node_client import NodeAgents
 

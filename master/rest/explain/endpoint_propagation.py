@@ -12,10 +12,10 @@ from kybern.api.errors import StatusError
 from kybern.api.resources import NODES
 from kybern.api.types import Node
 from kybern.api.types.base import decode
-from kybern.explain.timeline.milestones import Served
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.apiserver.registry.pod_location import agent_address
 from master.auth import users
+from master.explain.timeline.milestones import Served
 from master.interface import Handlers, ListOptions, PodLocation, Target
 from master.rest.streaming.node_client import NodeAgents
 

@@ -10,11 +10,11 @@ from kybern import reasons
 from kybern.api import errors, resources
 from kybern.connections import Evidence
 from kybern.document import Document
-from kybern.explain.cluster_state import Connections, Ports
 from kybern.findings import Ref
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.sites import API_VERSIONS
 from master.auth.users import APISERVER
+from master.explain.cluster_state import Connections, Ports
 from master.interface import Handlers, Target
 from master.rest.explain.connections import gather_evidence
 from master.rest.explain.why import ExplainHandler, UserNodes

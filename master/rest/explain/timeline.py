@@ -17,11 +17,11 @@ from kybern.api.types.base import Object, decode
 from kybern.api.wellknown import ANNOTATION_DEPLOYMENT_REVISION, ANNOTATION_TENANT_EVENT
 from kybern.client.interface import Past
 from kybern.clock import Clock, rfc3339_micro
-from kybern.explain.cluster_state import AnyObject
-from kybern.explain.timeline.breakdown import Change, PodTimes, Timeline, timeline
-from kybern.explain.timeline.milestones import by_uid, offsets, pod_times, served_since
+from kybern.explain.breakdown import Change, PodTimes, Timeline, timeline
 from kybern.formatting import ref
 from master.auth import users
+from master.explain.cluster_state import AnyObject
+from master.explain.timeline.milestones import by_uid, offsets, pod_times, served_since
 from master.interface import Handlers, ListOptions, Target, User
 from master.rest.explain.endpoint_propagation import EndpointPropagation
 from master.rest.streaming.node_client import NodeAgents

@@ -17,12 +17,12 @@ from kybern.api.records.routes.checklist import CHECKLIST_PATH, Checklist
 from kybern.api.resources import Resource
 from kybern.clock import Clock
 from kybern.connections import Evidence, PortStates
-from kybern.explain.cluster_state import LOG_LINES, Connections, Ports, Published, Tail
-from kybern.explain.fetch import fetch_and_explain
 from kybern.explain.kind_names import find_kind
 from kybern.explain.model import MAX_NAMES, Explanation
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.apiserver.local_client import LocalClient
+from master.explain.cluster_state import LOG_LINES, Connections, Ports, Published, Tail
+from master.explain.fetch import fetch_and_explain
 from master.health.monitor import HealthMonitor
 from master.interface import Handlers, Target, User
 from master.rest.explain.connections import gather_evidence, gather_port_states

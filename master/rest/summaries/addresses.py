@@ -10,9 +10,9 @@ import msgspec
 
 from kybern.api.syntax import ip, names
 from kybern.api.types.gateways import GatewaySpec, RouteSpec
-from kybern.explain.cluster_state import AnyObject
 from kybern.key import Key
 from kybern.struct import Frozen
+from master.explain.cluster_state import AnyObject
 
 # The usual ports of ssh, mail, DNS, databases and message queues. A link to them would lead a browser nowhere.
 _NOT_HTTP = frozenset({21, 22, 25, 53, 110, 143, 389, 465, 587, 636, 993, 995, 1883, 3306, 5432, 5672, 6379, 27017})

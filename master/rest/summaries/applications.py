@@ -7,9 +7,9 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from itertools import islice
 
 from kybern.api.types import Object
-from kybern.explain.cluster_state import AnyObject
 from kybern.key import Key
 from kybern.struct import Frozen
+from master.explain.cluster_state import AnyObject
 from master.rest.summaries import addresses
 from master.rest.summaries.addresses import Address
 from master.rest.summaries.volumes import Protection, Volume, weakest

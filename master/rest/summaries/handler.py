@@ -23,10 +23,10 @@ from kybern.bootstrap.certificates import ADMIN_USER
 from kybern.clock import Clock
 from kybern.config.live import LiveSettings
 from kybern.config.rules.alerts import in_force
-from kybern.explain.cluster_state import AnyObject
 from kybern.explain.control_plane import ControlPlane
 from master.auth.users import ACCOUNT_PREFIX, APISERVER
 from master.control_plane_status import CONTROL_PLANE
+from master.explain.cluster_state import AnyObject
 from master.health.monitor import HealthMonitor
 from master.interface import Authenticator, Handlers, User
 from master.rest.summaries import applications, cluster, deploys, stakes, volumes

@@ -17,11 +17,11 @@ from kybern.backups.coverage import why_skipped
 from kybern.claims.users import claim_prefixes, claims_of
 from kybern.config.models import VolumeBackup
 from kybern.config.rules.volume_backup import NEVER
-from kybern.explain.cluster_state import AnyObject
-from kybern.explain.kinds import backups
 from kybern.findings import Finding, Severity
 from kybern.key import Key
 from kybern.struct import Frozen, replace
+from master.explain.cluster_state import AnyObject
+from master.explain.kinds import backups
 from master.rest.summaries.workloads import ApplicationName, Workload
 
 _NODE_OF = PERSISTENT_VOLUMES.definition.fields["spec.nodeName"]

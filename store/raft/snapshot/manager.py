@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -122,10 +121,6 @@ class SnapshotManager:
         """Record the size of an applied entry."""
         self._bytes += size
         self._entries += 1
-
-    def make_due(self) -> None:
-        """Have the next turn begin a snapshot."""
-        self.applied(sys.maxsize)
 
     async def take_now(self) -> None:
         """Take a snapshot, and keep no log for members that lag. If that fails, the log stays."""

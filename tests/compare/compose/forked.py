@@ -10,24 +10,24 @@ from collections.abc import Mapping, Sequence
 from multiprocessing.pool import Pool
 from pathlib import Path
 
-from kybern.cli.main import main
+from cli.main import main
 
 _PRELOADED = (
     __name__,
-    "kybern.admin.compose.verbs.up",
-    "kybern.admin.compose.verbs.export",
-    "kybern.admin.compose.verbs.cp_command",
+    "cli.compose.verbs.up",
+    "cli.compose.verbs.export",
+    "cli.compose.verbs.cp_command",
     "kybern.api.defaults",
     "kybern.api.validation",
-    "kybern.cli.commands.compose",
-    "kybern.cli.commands.compose_run",
-    "kybern.cli.commands.compose_scripts",
-    "kybern.cli.commands.compose_up",
-    "kybern.cli.commands.compose_view",
-    "kybern.cli.tree",
-    "kybern.cli.util.compose_logs",
-    "kybern.cli.util.compose_project",
-    "kybern.cli.util.exit_codes",
+    "cli.commands.compose",
+    "cli.commands.compose_run",
+    "cli.commands.compose_scripts",
+    "cli.commands.compose_up",
+    "cli.commands.compose_view",
+    "cli.tree",
+    "cli.util.compose_logs",
+    "cli.util.compose_project",
+    "cli.util.exit_codes",
     "multiprocessing.pool",
     "pydantic.fields",
     "pydantic.plugin._loader",

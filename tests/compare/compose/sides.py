@@ -22,8 +22,8 @@ import docker
 import msgspec
 import urllib3
 
-from kybern.admin.compose.cluster.objects import RESOURCES, WORKLOADS
-from kybern.admin.compose.cluster.rollout import has_failed, pending
+from cli.compose.cluster.objects import RESOURCES, WORKLOADS
+from cli.compose.cluster.rollout import has_failed, pending
 from kybern.api.types import Pod
 from kybern.client.objects import path
 from kybern.document import Document

@@ -163,7 +163,7 @@ class Group:
 
     def kybern_command(self, of: str) -> list[str]:
         """The beginning of a command line of `kybern store`, with a member's configuration."""
-        program = "import sys; from kybern.cli.main import main; sys.exit(main())"
+        program = "import sys; from cli.main import main; sys.exit(main())"
         return [sys.executable, "-c", program, "store", f"--config={self.file(of)}"]
 
     def try_kybern(self, *words: str, of: str = "s1", stdin: str = "") -> subprocess.CompletedProcess[str]:

@@ -22,7 +22,7 @@ from tests.ports import free_port
 from tests.waiting import eventually
 
 EX_CONFIG = 78
-_PROGRAM = "import sys; from kybern.cli.main import main; sys.exit(main())"
+_PROGRAM = "import sys; from cli.main import main; sys.exit(main())"
 
 
 @dataclass

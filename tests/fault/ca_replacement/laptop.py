@@ -18,7 +18,7 @@ from pathlib import Path
 
 import yaml
 
-from kybern.admin.fleet.access import kubeconfig
+from cli.cluster.fleet.access import kubeconfig
 from lab.cluster import daemons
 from lab.cluster.state import Lab
 from lab.errors import LabError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kybern.admin.fleet.upgrades.upgrade_conditions import OF_OBJECTS
+from cli.cluster.fleet.upgrades.upgrade_conditions import OF_OBJECTS
 from kybern.api import resources
 from kybern.api.helpers.pods.pod_security import ENFORCE
 from kybern.api.kinds import apps, rbac

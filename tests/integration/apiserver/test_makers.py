@@ -11,8 +11,8 @@ from unittest.mock import AsyncMock, Mock
 import jwt
 import pytest
 
+from cli.cluster.users import revocation_client
 from kybern import clock_jumps, pki
-from kybern.admin.users import revocation_client
 from kybern.api.errors import StatusError, not_found
 from kybern.api.kinds import rbac
 from kybern.api.records.users import credentials, makers

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kybern.cli.main import run
+from cli.main import run
 from tests.ports import free_port
 
 

@@ -11,13 +11,13 @@ import msgspec
 import pytest
 import yaml
 
+from cli.cluster import call_handler
+from cli.cluster.fleet.upgrades.upgrade_conditions import OF_OBJECTS, ApiPath, of_objects
+from cli.cluster.host.calls import Listing, Lists
+from cli.main import run
 from kybern import pki, reasons
-from kybern.admin import call_handler
-from kybern.admin.fleet.upgrades.upgrade_conditions import OF_OBJECTS, ApiPath, of_objects
-from kybern.admin.host.calls import Listing, Lists
 from kybern.bootstrap import membership
 from kybern.bootstrap.cluster_file import ClusterFile, Layout
-from kybern.cli.main import run
 from kybern.client.memory_store import MemoryStore
 from kybern.config.models import Cluster
 from kybern.explain.control_plane import ControlPlane, MasterReport

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from cli.main import run
 from kybern.api.errors import StatusError
 from kybern.bootstrap import health_checks
 from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.membership import load_cluster_cas
-from kybern.cli.main import run
 from kybern.client.kubeconfig import Access
 from kybern.client.rest import Api
 from kybern.config.loading import load

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from cli.main import run
 from kybern.api.records.routes.checklist import CHECKLIST_PATH
-from kybern.cli.main import run
 from kybern.client.memory_store import MemoryStore
 from kybern.config.models import Cluster
 from kybern.explain.control_plane import ControlPlane, MasterReport

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kybern.admin.fleet.connection.shell import Shell
+from cli.cluster.fleet.connection.shell import Shell
 
 
 @pytest.mark.needs("namespaces")

@@ -13,11 +13,11 @@ import msgspec
 import pytest
 from cryptography.x509 import SubjectAlternativeName
 
-from kybern.admin.host.discovery import fingerprint
-from kybern.admin.host.renewal import earliest_due_expiry
+from cli.cluster.host.discovery import fingerprint
+from cli.cluster.host.renewal import earliest_due_expiry
+from cli.main import run
 from kybern.api import resources
 from kybern.bootstrap import membership, tokens
-from kybern.cli.main import run
 from kybern.client.fake import FakeClient
 from kybern.clock import SystemClock
 from kybern.config.live import LiveSettings

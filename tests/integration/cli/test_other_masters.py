@@ -12,11 +12,11 @@ import yaml
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
+from cli.cluster.users.tokens import kubeconfig_for
+from cli.util.kubeconfig import load_access
 from kybern import pki
-from kybern.admin.users.tokens import kubeconfig_for
 from kybern.api import errors
 from kybern.api.wellknown import HEADER_MASTERS, HEADER_RESTORE, NOT_RESTORED
-from kybern.cli.util.kubeconfig import load_access
 from kybern.client._failover import Effect, Failover, NoAnswerError, known_cluster, restore_id_of
 from kybern.client.kubeconfig import Access, read_access
 from kybern.client.rest import Api

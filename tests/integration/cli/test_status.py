@@ -13,15 +13,15 @@ from typing import Any
 import grpc.aio
 import pytest
 
+from cli.cluster.fleet.upgrades.rolling_upgrade import obstacles
+from cli.cluster.host.cluster_status import gather_status
+from cli.cluster.host.status_report import ClusterStatus, describe_outages
+from cli.main import run
+from cli.util.findings import table
 from kybern import findings, reasons
-from kybern.admin.fleet.upgrades.rolling_upgrade import obstacles
-from kybern.admin.host.cluster_status import gather_status
-from kybern.admin.host.status_report import ClusterStatus, describe_outages
 from kybern.bootstrap.bundles import encode_config, read_cluster
 from kybern.bootstrap.cluster_file import ClusterFile, Ports
 from kybern.bootstrap.health_checks import health
-from kybern.cli.main import run
-from kybern.cli.util.findings import table
 from kybern.client.memory_store import MemoryStore
 from kybern.config.loading import load
 from kybern.config.models import Cluster, MasterConfig, NodeConfig, StoreConfig

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from cli.main import run
 from kybern import pki
 from kybern.api import resources
 from kybern.api.errors import StatusError
@@ -20,7 +21,6 @@ from kybern.api.kinds.rbac import CLUSTER_ROLES
 from kybern.api.records.users.credentials import REVOCATIONS
 from kybern.bootstrap import health_checks, membership
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, Ports
-from kybern.cli.main import run
 from kybern.client.grpc import GrpcClient
 from kybern.client.kubeconfig import Access, read_access
 from kybern.client.objects import ObjectsClient

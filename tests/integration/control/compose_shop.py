@@ -10,22 +10,22 @@ from typing import Any, NoReturn
 
 import pytest
 
-from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.cluster.status import STATUS_KINDS, ServiceStatus, awaited_services, status_of
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.mounted import locations_of
-from kybern.admin.compose.notes import Note
-from kybern.admin.compose.verbs.lifecycle import Lifecycle
-from kybern.admin.compose.verbs.scope import Scope
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
+from cli.compose import naming
+from cli.compose.cluster.objects import ProjectClient
+from cli.compose.cluster.status import STATUS_KINDS, ServiceStatus, awaited_services, status_of
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.mounted import locations_of
+from cli.compose.notes import Note
+from cli.compose.verbs.lifecycle import Lifecycle
+from cli.compose.verbs.scope import Scope
+from cli.compose.verbs.up import Applier, ApplyOptions
+from cli.util.compose_project import MAX_PARALLEL_REQUESTS, format_notes, user_errors
 from kybern.api.errors import unavailable
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import PODS, Resource
 from kybern.claims.users import has_ended
-from kybern.cli.util.compose_project import MAX_PARALLEL_REQUESTS, format_notes, user_errors
 from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient
 from kybern.document import Document

@@ -11,13 +11,13 @@ from kybern.api import resources
 from kybern.api.kinds.rbac import ROLE_BINDINGS
 from kybern.api.records.nodes import node_findings
 from kybern.connections import Evidence, PortStates
-from kybern.explain.cluster_state import Connections, Ports, Published, Tail
 from kybern.explain.control_plane import ControlPlane, MasterReport
-from kybern.explain.fetch import fetch_and_explain
 from kybern.explain.model import Explanation
 from kybern.findings import Finding, Ref
 from master.apiserver.local_client import LocalClient
 from master.auth import users
+from master.explain.cluster_state import Connections, Ports, Published, Tail
+from master.explain.fetch import fetch_and_explain
 from master.health.monitor import HealthMonitor
 from master.interface import User
 from tests.integration.control.served import ServedWorld, serving

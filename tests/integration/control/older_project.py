@@ -1,6 +1,6 @@
 """A Compose project as 0.6.0 has saved it: without a policy, and with a node port beside its published port."""
 
-from kybern.admin.compose.ownership import is_applied
+from cli.compose.ownership import is_applied
 from kybern.api import resources
 from kybern.api.records.compose.docker_network import REACHES, SERVICE
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from kybern.admin.reboots import request_and_follow
+from cli.cluster.reboots import request_and_follow
 from kybern.api import errors, resources
 from kybern.api.records.nodes import reboots
 from kybern.api.records.nodes.reboots import Request, State

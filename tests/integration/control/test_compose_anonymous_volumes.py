@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES
-from kybern.admin.compose.convert.service import anonymous
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.mounted import locations_of
-from kybern.admin.compose.notes import BlockedError
-from kybern.admin.compose.verbs import run_command
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions, Recreate
+from cli.compose.cluster.objects import CLAIM, RESOURCES
+from cli.compose.convert.service import anonymous
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.mounted import locations_of
+from cli.compose.notes import BlockedError
+from cli.compose.verbs import run_command
+from cli.compose.verbs.up import Applier, ApplyOptions, Recreate
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop
 

@@ -5,16 +5,16 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.cluster.state import read_state, record_object
-from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.mounted import Parent
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
+from cli.compose.cluster.objects import ProjectClient
+from cli.compose.cluster.state import read_state, record_object
+from cli.compose.convert.https_choices import HttpsChoices, Site
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.mounted import Parent
+from cli.compose.verbs.up import Applier, ApplyOptions
+from cli.util.compose_project import user_errors
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.resources import CONFIG_MAPS, INGRESSES, SECRETS
-from kybern.cli.util.compose_project import user_errors
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import open_shop
 

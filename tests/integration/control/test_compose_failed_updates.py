@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
+from cli.compose.cluster.rollout import Rollout, RolloutError
+from cli.compose.execute.objects import Apply
+from cli.compose.execute.pods import AwaitHealthy
+from cli.compose.observe import observation
+from cli.compose.verbs.up import ApplyOptions
 from kybern import reasons
-from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
-from kybern.admin.compose.execute.objects import Apply
-from kybern.admin.compose.execute.pods import AwaitHealthy
-from kybern.admin.compose.observe import observation
-from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api.kinds.apps import DEPLOYMENTS
 from kybern.errors import UserError
 from kybern.findings import Finding, Next, Ref

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.objects import RESOURCES
-from kybern.admin.compose.cluster.rollout import pending
-from kybern.admin.compose.verbs.containers import containers
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import ApplyOptions
+from cli.compose import naming
+from cli.compose.cluster.objects import RESOURCES
+from cli.compose.cluster.rollout import pending
+from cli.compose.verbs.containers import containers
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.verbs.up import ApplyOptions
 from kybern.api.records.compose import finished_pods
 from kybern.api.resources import PODS
 from kybern.document import Document

@@ -7,12 +7,12 @@ import subprocess
 
 import pytest
 
-from kybern.admin.compose.cluster.lock import Lock, LostLockError, read_journal
-from kybern.admin.compose.cluster.objects import images_of
-from kybern.admin.compose.verbs.up import ApplyOptions
+from cli.compose.cluster.lock import Lock, LostLockError, read_journal
+from cli.compose.cluster.objects import images_of
+from cli.compose.verbs.up import ApplyOptions
+from cli.main import run
 from kybern.api import errors, resources
 from kybern.api.records.compose import deploys
-from kybern.cli.main import run
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import open_shop
 
@@ -21,7 +21,7 @@ GIT = shutil.which("git") or "git"
 
 @pytest.fixture
 async def shop(tmp_path, monkeypatch):
-    monkeypatch.setattr("kybern.admin.compose.execute.pods.STEADY_SECONDS", 0)
+    monkeypatch.setattr("cli.compose.execute.pods.STEADY_SECONDS", 0)
     async with open_shop(tmp_path, monkeypatch) as opened:
         opened.world.agents.start = opened.world.agents.stop = 0
         yield opened

@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from kybern.admin.compose.cluster.state import read_state, record_object
-from kybern.admin.compose.convert.storage import local_docker
-from kybern.admin.compose.observe import docker_hostnames
-from kybern.admin.compose.verbs.up import ApplyOptions
+from cli.compose.cluster.state import read_state, record_object
+from cli.compose.convert.storage import local_docker
+from cli.compose.observe import docker_hostnames
+from cli.compose.verbs.up import ApplyOptions
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS as CLAIMS
 from tests.integration.control.compose_shop import open_shop

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.convert.https_choices import parse_flags
+from cli.compose.convert.https_choices import parse_flags
 from kybern.api import resources
 from kybern.api.kinds.networking import INGRESSES
 from kybern.api.records.compose.docker_network import INGRESS_READY_ONLY

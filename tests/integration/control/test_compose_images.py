@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose import inspected, naming
-from kybern.admin.compose.cluster.objects import RESOURCES
-from kybern.admin.compose.convert.service import anonymous
-from kybern.admin.compose.notes import BlockedError
-from kybern.admin.compose.verbs.up import ApplyOptions
+from cli.compose import inspected, naming
+from cli.compose.cluster.objects import RESOURCES
+from cli.compose.convert.service import anonymous
+from cli.compose.notes import BlockedError
+from cli.compose.verbs.up import ApplyOptions
 from kybern.api import resources
 from kybern.api.wellknown import COMPOSE_PULL_SECRET
 from kybern.errors import UserError

@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.cluster.state import read_state
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api import resources
 from kybern.api.kinds.apps import DEPLOYMENTS
 from kybern.api.records.compose.docker_network import DEFAULT_POLICY, REACHES

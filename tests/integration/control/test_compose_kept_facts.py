@@ -2,13 +2,13 @@
 
 import pytest
 
-from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.draft.support import extras_of
-from kybern.admin.compose.execute.session import Session
-from kybern.admin.compose.plan.guards import moved_out
-from kybern.admin.compose.verbs import move_out_command
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import ApplyOptions
+from cli.compose.cluster.state import read_state
+from cli.compose.draft.support import extras_of
+from cli.compose.execute.session import Session
+from cli.compose.plan.guards import moved_out
+from cli.compose.verbs import move_out_command
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.verbs.up import ApplyOptions
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import open_shop

@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES
-from kybern.admin.compose.convert.service import networks
-from kybern.admin.compose.images import cluster_images
-from kybern.admin.compose.verbs.up import ApplyOptions
+from cli.compose import naming
+from cli.compose.cluster.objects import CLAIM, RESOURCES
+from cli.compose.convert.service import networks
+from cli.compose.images import cluster_images
+from cli.compose.verbs.up import ApplyOptions
 from kybern.api import resources
 from kybern.errors import UserError
 from kybern.explain.model import State

@@ -9,19 +9,19 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
-from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.cluster.status import find_services
-from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
-from kybern.admin.compose.convert.service import one_off
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.notes import BlockedError
-from kybern.admin.compose.verbs.attached import Ending
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
-from kybern.cli.util.compose_logs import ServicePrinter, stay
+from cli.compose import naming
+from cli.compose.cluster.objects import RESOURCES, ProjectClient
+from cli.compose.cluster.state import read_state
+from cli.compose.cluster.status import find_services
+from cli.compose.convert.https_choices import HttpsChoices, Site
+from cli.compose.convert.service import one_off
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.notes import BlockedError
+from cli.compose.verbs.attached import Ending
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.verbs.up import Applier, ApplyOptions
+from cli.util.compose_logs import ServicePrinter, stay
 from tests.integration.control.compose_shop import Shop, open_shop
 
 WEB = "  web: {image: b, stop_grace_period: 1s, depends_on: [db], deploy: {replicas: %d}}\n"
@@ -141,7 +141,7 @@ async def test_down_with_volumes_spares_what_docker_spares(
     db = "volumes: ['own:/a', './data:/b', 'bound:/c', /d], expose: [80]"
     rest = "  tool: {image: c, volumes: ['dumps:/a', /b]%s}\n"
     rest += "volumes: {own: , dumps: , bound: {driver_opts: {type: none, o: bind, device: ./bound}}}"
-    monkeypatch.setattr("kybern.admin.compose.execute.claim_import.fill", AsyncMock(return_value=[]))
+    monkeypatch.setattr("cli.compose.execute.claim_import.fill", AsyncMock(return_value=[]))
     options = ApplyOptions(services=["tool"], idle=["tool"])
     await shop.apply(db, rest % "", options)
     await shop.apply(db, rest % ", profiles: [tools]", https=HttpsChoices((Site("db", "shop.example"),)))

@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from kybern.admin import retrying
-from kybern.admin.compose.cluster.lock import read_journal
-from kybern.admin.compose.cluster.objects import RESOURCES
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
+from cli.compose.cluster.lock import read_journal
+from cli.compose.cluster.objects import RESOURCES
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.verbs.up import Applier, ApplyOptions
+from cli.shared import retrying
 from kybern.api import errors
 from kybern.api.records.compose import deploys
 from kybern.api.resources import CONFIG_MAPS, DEPLOYMENTS, NAMESPACES

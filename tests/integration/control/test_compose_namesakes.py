@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.observe.checkout import repository_name
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.observe.checkout import repository_name
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.verbs.up import Applier, ApplyOptions
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.rollout import Rollout
-from kybern.admin.compose.execute.objects import Apply
-from kybern.admin.compose.verbs.up import ApplyOptions
+from cli.compose import naming
+from cli.compose.cluster.rollout import Rollout
+from cli.compose.execute.objects import Apply
+from cli.compose.verbs.up import ApplyOptions
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import JOBS

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.images import cluster_images, docker_builds, docker_images
-from kybern.admin.compose.images.docker_images import LocalImage
-from kybern.admin.compose.verbs.up import ApplyOptions
+from cli.compose.images import cluster_images, docker_builds, docker_images
+from cli.compose.images.docker_images import LocalImage
+from cli.compose.verbs.up import ApplyOptions
 from kybern.api import resources
 from kybern.api.errors import forbidden
 from kybern.api.kinds.apps import STATEFUL_SETS
@@ -42,8 +42,8 @@ def have_data_in_docker(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
         return []
 
     monkeypatch.setattr(docker_builds, "has_docker", lambda: True)
-    monkeypatch.setattr("kybern.admin.compose.execute.claim_import.fill", fill)
-    monkeypatch.setattr("kybern.admin.compose.convert.storage.local_docker.containers", list)
+    monkeypatch.setattr("cli.compose.execute.claim_import.fill", fill)
+    monkeypatch.setattr("cli.compose.convert.storage.local_docker.containers", list)
     (shop.folder / "data").mkdir()
     (shop.folder / "data" / "rows").write_text("1")
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.naming import PROJECT, SERVICE
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import ApplyOptions
+from cli.compose.cluster.objects import ProjectClient
+from cli.compose.naming import PROJECT, SERVICE
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.verbs.up import ApplyOptions
 from kybern.api.kinds.networking import INGRESSES
 from kybern.api.records.ingress.ingress_annotations import NGINX, RATE_LIMIT
 from kybern.api.resources import NETWORK_POLICIES, SERVICES

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
-from kybern.admin.compose.convert.storage import local_docker
-from kybern.admin.compose.execute import claim_import
-from kybern.admin.compose.observe import claim_sources
-from kybern.admin.compose.verbs.up import ApplyOptions
+from cli.compose.cluster.objects import ProjectClient
+from cli.compose.convert.https_choices import HttpsChoices, Site
+from cli.compose.convert.storage import local_docker
+from cli.compose.execute import claim_import
+from cli.compose.observe import claim_sources
+from cli.compose.verbs.up import ApplyOptions
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.document import Document

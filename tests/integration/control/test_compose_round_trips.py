@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.cluster import rollout
-from kybern.admin.compose.verbs import exec_command, ps_command
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import ApplyOptions
+from cli.compose.cluster import rollout
+from cli.compose.verbs import exec_command, ps_command
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.verbs.up import ApplyOptions
 from kybern.api.errors import StatusError
 from kybern.api.resources import DEPLOYMENTS
 from kybern.client.interface import PatchType
@@ -26,7 +26,7 @@ POD = "/spec/template/spec"
 @pytest.fixture
 async def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
     # The number of the lock's renewals would depend on the machine.
-    monkeypatch.setattr("kybern.admin.compose.cluster.lock.RENEW_INTERVAL", 3600)
+    monkeypatch.setattr("cli.compose.cluster.lock.RENEW_INTERVAL", 3600)
     monkeypatch.setattr("kybern.api.records.compose.deploys.LOCK_SECONDS", 3600)
     async with open_shop(tmp_path, monkeypatch) as opened:
         yield opened
@@ -134,7 +134,7 @@ async def edit_by_hand(shop: Shop, **step: str) -> None:
 async def test_an_unchanged_up_still_waits_for_a_dependency_that_is_not_healthy(shop, monkeypatch) -> None:
     rest = others(3, "depends_on: {db: {condition: service_healthy}}")
     await shop.apply(CHECKED, rest)
-    monkeypatch.setattr("kybern.admin.compose.plan.objects.pending", lambda *_, **__: "is not healthy")
+    monkeypatch.setattr("cli.compose.plan.objects.pending", lambda *_, **__: "is not healthy")
     await shop.apply(CHECKED, rest, ApplyOptions(dry_run=True))
     assert shop.said.count("db would have to be healthy") == 1
 

@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.convert.https.ingresses import routes_in
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
+from cli.compose.cluster.objects import ProjectClient
+from cli.compose.convert.https.ingresses import routes_in
+from cli.compose.verbs.up import Applier, ApplyOptions
 from kybern.api.resources import DEPLOYMENTS, ENDPOINT_SLICES, INGRESSES, PODS
 from kybern.errors import UserError
 from master.controllers.network.endpoints import pod_endpoints

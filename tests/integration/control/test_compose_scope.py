@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.cluster.objects import references
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.ownership import role_of
-from kybern.admin.compose.verbs import exit_code, run_command
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
+from cli.compose.cluster.objects import references
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.ownership import role_of
+from cli.compose.verbs import exit_code, run_command
+from cli.compose.verbs.up import Applier, ApplyOptions
 from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import DEPLOYMENTS, SECRETS
 from kybern.errors import UserError

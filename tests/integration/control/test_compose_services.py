@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.verbs.up import ApplyOptions, Recreate
+from cli.compose.verbs.up import ApplyOptions, Recreate
 from kybern.api.resources import DEPLOYMENTS
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop

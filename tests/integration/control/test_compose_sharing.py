@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
-from kybern.admin.compose.convert.conversion import ConvertedProject
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.convert.storage.colocation import claims_of
-from kybern.admin.compose.draft.options import Consent
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
-from kybern.cli.util.compose_project import user_errors
+from cli.compose import naming
+from cli.compose.cluster.objects import RESOURCES, ProjectClient
+from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.convert.storage.colocation import claims_of
+from cli.compose.draft.options import Consent
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.verbs.up import Applier, ApplyOptions
+from cli.util.compose_project import user_errors
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop
 

@@ -11,13 +11,13 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from cli.compose.cluster.objects import ProjectClient
+from cli.compose.cluster.state import read_state
+from cli.compose.convert.https.ingresses import place_of
+from cli.compose.convert.https_choices import HttpsChoices, Site
+from cli.compose.execute.objects import Apply
+from cli.compose.verbs.up import ApplyOptions
 from kybern import pki
-from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.convert.https.ingresses import place_of
-from kybern.admin.compose.convert.https_choices import HttpsChoices, Site
-from kybern.admin.compose.execute.objects import Apply
-from kybern.admin.compose.verbs.up import ApplyOptions
 from kybern.api.kinds.networking import NETWORK_POLICIES
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.records.ingress.ingress_order import is_guarded

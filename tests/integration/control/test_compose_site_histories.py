@@ -11,8 +11,8 @@ import re
 
 import pytest
 
-from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.cluster.objects import ProjectClient
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.kinds.networking import INGRESSES
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.errors import UserError

@@ -3,7 +3,7 @@
 from functools import partial
 from unittest.mock import AsyncMock
 
-from kybern.admin.compose.observe import exposure
+from cli.compose.observe import exposure
 from kybern.api.errors import forbidden
 from kybern.api.resources import CONFIG_MAPS, NODES, SERVICES
 from kybern.config import settings

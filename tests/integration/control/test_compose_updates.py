@@ -11,20 +11,20 @@ from typing import Any
 import msgspec
 import pytest
 
-from kybern.admin.compose import inspected
-from kybern.admin.compose.cluster import rollout
-from kybern.admin.compose.cluster.state import read_state, record_object
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.convert.storage import local_docker
-from kybern.admin.compose.images import docker_builds
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.mounted import RULES
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions, Recreate
+from cli.compose import inspected
+from cli.compose.cluster import rollout
+from cli.compose.cluster.state import read_state, record_object
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.convert.storage import local_docker
+from cli.compose.images import docker_builds
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.mounted import RULES
+from cli.compose.verbs.up import Applier, ApplyOptions, Recreate
+from cli.main import run
 from kybern.api import resources
 from kybern.api.helpers import sysctls
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
-from kybern.cli.main import run
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop
 
@@ -34,7 +34,7 @@ UP = ApplyOptions()
 
 @pytest.fixture
 async def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
-    monkeypatch.setattr("kybern.admin.compose.execute.pods.STEADY_SECONDS", 0)
+    monkeypatch.setattr("cli.compose.execute.pods.STEADY_SECONDS", 0)
     async with open_shop(tmp_path, monkeypatch) as opened:
         opened.world.agents.start = opened.world.agents.stop = 0
         yield opened
@@ -112,7 +112,7 @@ async def test_a_pin_needs_no_registry_and_an_older_one_keeps_its_pods(
     tag_means(shop, ONE)
     # An earlier release left the pull policy of a pinned image at Always.
     with monkeypatch.context() as released:
-        released.setattr("kybern.admin.compose.images.registry_images.pulled_once", lambda converted, *_: converted)
+        released.setattr("cli.compose.images.registry_images.pulled_once", lambda converted, *_: converted)
         assert await policy_after() == "Always"
     # Changing that would replace the pods, so it stays until they are replaced anyway.
     assert await policy_after() == "Always"
@@ -146,14 +146,14 @@ async def test_other_rules_touch_only_a_service_that_has_changed(shop: Shop, mon
     # Another version of Kybern would give every pod a further sysctl. Only the service that is edited is replaced.
     monkeypatch.setitem(sysctls.DOCKER_SYSCTLS, "net.ipv4.tcp_syncookies", "1")
     for rules in ("1", "2"):
-        monkeypatch.setattr("kybern.admin.compose.draft.unchanged.RULES", int(rules))
+        monkeypatch.setattr("cli.compose.draft.unchanged.RULES", int(rules))
         await shop.apply(service, web % "one")
         await shop.apply(service, web % f"new{rules}")
         assert "deployment/db unchanged" in shop.said
         assert "deployment/web changed" in shop.said
     # An edit of a mounted file or of an env_file counts as an edit of the service, under any number of the rules.
     for file in ("conf", "db.env"):
-        monkeypatch.setattr("kybern.admin.compose.draft.unchanged.RULES", len(file))
+        monkeypatch.setattr("cli.compose.draft.unchanged.RULES", len(file))
         (shop.folder / file).write_text("PASSWORD=two")
         await shop.apply(service, web % "new2")
         assert "deployment/db changed" in shop.said
@@ -207,7 +207,7 @@ async def test_a_move_keeps_the_image_of_dockers_container(shop: Shop, monkeypat
     monkeypatch.setattr(docker_builds, "has_docker", lambda: True)
     monkeypatch.setattr(local_docker, "containers", lambda: [container])
     monkeypatch.setattr(local_docker, "repository_digests", lambda name: [f"a@{ONE if name == 'id' else TWO}"])
-    monkeypatch.setattr("kybern.admin.compose.execute.claim_import.fill", fill)
+    monkeypatch.setattr("cli.compose.execute.claim_import.fill", fill)
     (shop.folder / "data").mkdir()
     (shop.folder / "data" / "rows").write_text("1")
     await shop.apply("volumes: ['./data:/data']")

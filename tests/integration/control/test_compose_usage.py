@@ -3,8 +3,8 @@
 import asyncio
 import json
 
+from cli.main import run
 from kybern.api.kinds.metrics import POD_METRICS
-from kybern.cli.main import run
 from kybern.client.objects import ObjectsClient
 from tests.integration.control.compose_shop import open_shop
 

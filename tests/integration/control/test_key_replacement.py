@@ -12,8 +12,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from kybern.admin.keys import held_backups, stored_credentials
-from kybern.admin.users import revocation_client
+from cli.cluster.keys import held_backups, stored_credentials
+from cli.cluster.users import revocation_client
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS

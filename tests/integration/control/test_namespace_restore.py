@@ -10,10 +10,10 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
-from kybern.admin.backups.restoring import images, namespace, progress
-from kybern.admin.backups.restoring.namespace_plan import Choice
-from kybern.admin.backups.restoring.object_creator import Creator
-from kybern.admin.backups.restoring.source import Source
+from cli.data.backups.restoring import images, namespace, progress
+from cli.data.backups.restoring.namespace_plan import Choice
+from cli.data.backups.restoring.object_creator import Creator
+from cli.data.backups.restoring.source import Source
 from kybern.api import resources
 from kybern.api.kinds.batch import CRON_JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD

@@ -11,8 +11,8 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kind import Resource
 from kybern.clock import run_virtual
-from kybern.explain.kinds.admission import refused
 from kybern.findings import Ref
+from master.explain.kinds.admission import refused
 from tests.integration.control.evictions import define_herds
 from tests.integration.control.quotas import limit, used
 from tests.integration.control.served import serving

@@ -16,7 +16,7 @@ from kybern.api.records.record_json import encode
 from kybern.errors import UserError
 from tests.integration.control.evictions import BUDGETS
 from tests.integration.control.rebooting import Site, site
-from tests.unit.kybern.admin.fleet.volumes import VOLUMES, volume
+from tests.unit.cli.cluster.fleet.volumes import VOLUMES, volume
 from tests.unit.master.cluster import NAMESPACE, deployment
 from tests.virtual_time import virtual
 

@@ -21,7 +21,6 @@ from kybern.client.encrypted import Keyring
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import rfc3339
 from kybern.config.models import Alerts
-from kybern.explain.kinds.traffic import is_failing
 from kybern.findings import Severity
 from kybern.sites import RECENT, Counts, Sample
 from master.alerts.alerter import Alerter, Surroundings
@@ -29,6 +28,7 @@ from master.alerts.local_copy import LocalCopy
 from master.alerts.messages import Message
 from master.alerts.setup import Setup
 from master.alerts.transport import Outcome
+from master.explain.kinds.traffic import is_failing
 from master.interface import UsageQuery
 from tests.integration.control.findings import TENANT, Checked, checked, service
 from tests.integration.control.visitors import Visitors

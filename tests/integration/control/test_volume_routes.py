@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from kybern.admin.volumes.volume_requests import VolumeRequests
+from cli.data.volumes.volume_requests import VolumeRequests
 from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS

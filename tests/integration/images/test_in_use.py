@@ -4,19 +4,19 @@ import gzip
 
 import pytest
 
-from kybern.admin.compose.cluster.history import Entry, History
-from kybern.admin.compose.cluster.revisions import Revision
-from kybern.admin.compose.convert.conversion import Workload
-from kybern.admin.compose.images.cluster_images import keeping_images
-from kybern.admin.compose.images.docker_builds import Uploads
-from kybern.admin.compose.mounted import Record
+from cli.compose.cluster.history import Entry, History
+from cli.compose.cluster.revisions import Revision
+from cli.compose.convert.conversion import Workload
+from cli.compose.images.cluster_images import keeping_images
+from cli.compose.images.docker_builds import Uploads
+from cli.compose.mounted import Record
 from kybern.api.resources import DEPLOYMENTS, SECRETS
 from kybern.images import push as client
 from kybern.images.manifests import UNUSED_TIMEOUT, digest_of
 from kybern.images.references import parse
 from master.images.pinned import CHECK_INTERVAL
 from tests.image_archives import config, saved, saved_files, tar
-from tests.unit.kybern.admin.compose.buildkit import build
+from tests.unit.cli.compose.buildkit import build
 
 ONE, TWO = b"one" * 1000, b"two" * 2000
 

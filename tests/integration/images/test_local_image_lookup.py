@@ -9,9 +9,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from kybern.admin.compose.convert.storage.local_docker import DockerError
-from kybern.admin.compose.images import docker_images
-from kybern.admin.compose.images.docker_images import LocalImage
+from cli.compose.convert.storage.local_docker import DockerError
+from cli.compose.images import docker_images
+from cli.compose.images.docker_images import LocalImage
 from kybern.images import registry
 
 ONE, TWO = (f"sha256:{digit * 64}" for digit in "12")

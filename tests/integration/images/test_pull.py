@@ -8,8 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from kybern.admin.moving import oci_layout
-from kybern.admin.moving.sources import Cluster
+from cli.data.moving import oci_layout
+from cli.data.moving.sources import Cluster
 from kybern.api.errors import StatusError
 from kybern.api.kinds.rbac import CLUSTER_ROLES
 from kybern.client.objects import ObjectsClient

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kybern.cli.main import run
+from cli.main import run
 from kybern.daemon import Daemon
 from lab.cluster.load_balancer import Balancer, Config
 from tests.ports import free_port

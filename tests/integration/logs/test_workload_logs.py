@@ -14,6 +14,7 @@ import grpc
 import pytest
 from typing_extensions import override
 
+from cli.util.log_stream import Printer, harmless, show
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
@@ -22,7 +23,6 @@ from kybern.api.records.ingress.ingress_annotations import ACCESS_LOG
 from kybern.api.records.routes.log_records import Line, Notice
 from kybern.api.types.ingresses import SERVING
 from kybern.api.types.pods import MIRROR
-from kybern.cli.util.log_stream import Printer, harmless, show
 from kybern.client.interface import Propagation
 from kybern.client.kubeconfig import read_access
 from kybern.client.rest import Api

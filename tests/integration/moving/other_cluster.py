@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kybern.admin.moving import discovery, folder, tar_pods
+from cli.data.moving import discovery, folder, tar_pods
 from kybern.api import resources
 from kybern.client import remote_command
 from kybern.client.objects import ObjectsClient, path

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.moving import namespace_export
-from kybern.admin.moving.namespace_import import Importer, Options
-from kybern.admin.moving.sources import Cluster
+from cli.data.moving import namespace_export
+from cli.data.moving.namespace_import import Importer, Options
+from cli.data.moving.sources import Cluster
 from kybern.api import resources
 from kybern.api.helpers import default_classes
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS

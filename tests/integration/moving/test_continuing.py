@@ -15,8 +15,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kybern.admin.volumes import archives, exports, targets
-from kybern.admin.volumes.volume_requests import VolumeRequests
+from cli.data.volumes import archives, exports, targets
+from cli.data.volumes.volume_requests import VolumeRequests
 from kybern.api.errors import StatusError
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.records.backups.volume_transfers import IMPORT_PATH, REQUEST, TRANSFER, Directory, Request, Transfer
@@ -203,7 +203,7 @@ async def export(site: Site, target: targets.Resumable, breaks_after: int = 1 <<
 async def test_an_export_continues_with_the_pieces_that_are_still_right(
     site: Site, volume: Path, out: Path, name: str, change: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kybern.admin.volumes.targets.SEGMENT_BYTES", 3 * PIECE_BYTES)
+    monkeypatch.setattr("cli.data.volumes.targets.SEGMENT_BYTES", 3 * PIECE_BYTES)
     large = fill_large(volume)
     await export(site, first := targets.at(out / name), 9 * PIECE_BYTES)
     assert first.kept is not None

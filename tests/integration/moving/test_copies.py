@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import yaml
 
-from kybern.admin.backups.restoring import namespace
-from kybern.admin.backups.restoring.namespace_plan import Choice
-from kybern.admin.moving import folder, namespace_export, sources, stopped_workloads
-from kybern.admin.moving.namespace_import import Importer, Options
+from cli.data.backups.restoring import namespace
+from cli.data.backups.restoring.namespace_plan import Choice
+from cli.data.moving import folder, namespace_export, sources, stopped_workloads
+from cli.data.moving.namespace_import import Importer, Options
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.records.backups.volume_backups import Backup
 from kybern.api.records.import_marks import MOVED_OUT

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from kybern.admin.moving import folder
-from kybern.admin.moving.namespace_import import Importer, Options
+from cli.data.moving import folder
+from cli.data.moving.namespace_import import Importer, Options
 from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS, ROLES

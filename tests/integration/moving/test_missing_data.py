@@ -10,8 +10,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kybern.admin.moving import folder, namespace_export, sources, stopped_workloads
-from kybern.admin.moving.namespace_import import Importer, Options
+from cli.data.moving import folder, namespace_export, sources, stopped_workloads
+from cli.data.moving.namespace_import import Importer, Options
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.moving import folder, namespace_export, sources, stopped_workloads
-from kybern.admin.moving.namespace_import import Importer, Options
+from cli.data.moving import folder, namespace_export, sources, stopped_workloads
+from cli.data.moving.namespace_import import Importer, Options
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import CRON_JOBS

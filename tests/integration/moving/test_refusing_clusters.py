@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.moving import discovery, folder, namespace_export, sources, stopped_workloads, tar_pods
-from kybern.admin.moving.namespace_import import Importer, Options
-from kybern.admin.volumes.volume_requests import VolumeRequests
+from cli.data.moving import discovery, folder, namespace_export, sources, stopped_workloads, tar_pods
+from cli.data.moving.namespace_import import Importer, Options
+from cli.data.volumes.volume_requests import VolumeRequests
 from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.records.backups.volume_transfers import PROVISIONAL, new_claim

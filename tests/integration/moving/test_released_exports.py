@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.moving.namespace_import import Importer, Options
+from cli.data.moving.namespace_import import Importer, Options
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import CRON_JOBS

@@ -8,9 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from kybern.admin.moving import sources
-from kybern.admin.volumes import targets
-from kybern.admin.volumes.exports import Receiver
+from cli.data.moving import sources
+from cli.data.volumes import targets
+from cli.data.volumes.exports import Receiver
 from kybern.backups import restic
 from kybern.clock import SystemClock
 from master.controllers.backups.repository import Destinations

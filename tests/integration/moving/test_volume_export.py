@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.volumes import exports, targets
+from cli.data.volumes import exports, targets
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS

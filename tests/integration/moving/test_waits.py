@@ -5,8 +5,8 @@ import contextlib
 
 import pytest
 
-from kybern.admin import waiting
-from kybern.admin.moving import tar_pods
+from cli.data.moving import tar_pods
+from cli.shared import waiting
 from kybern.api.resources import CONFIG_MAPS, PODS
 from kybern.errors import UserError
 from tests.integration.moving.other_cluster import Said

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kybern.admin import waiting, writers
-from kybern.admin.moving import sources, stopped_workloads
+from cli.data.moving import sources, stopped_workloads
+from cli.shared import waiting, writers
 from kybern.api.kinds.apps import DAEMON_SETS, DEPLOYMENTS, STATEFUL_SETS
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.resources import PODS

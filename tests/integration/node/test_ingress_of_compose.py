@@ -7,7 +7,7 @@ from kybern.api import resources
 from kybern.api.records.ingress.ingress_annotations import MAX_PAGE_BYTES
 from node.proxy.ingress.config.annotations.error_pages import DEFAULT_PAGE
 from tests.integration.node.ingress_scene import scene_in
-from tests.unit.kybern.admin.compose.converted import converted, of_kind
+from tests.unit.cli.compose.converted import converted, of_kind
 
 SYNTAX = "%[src]'\"\\#{}"
 PAGE = f"<p>Zurück ${{HOME}} {SYNTAX}\nbackend x\n".encode().ljust(MAX_PAGE_BYTES, b".")

@@ -6,6 +6,7 @@ import asyncio
 import os
 import shutil
 import sys
+import tomllib
 from pathlib import Path
 
 import kybern
@@ -24,10 +25,17 @@ def client_of(commit: str, folder: Path) -> Path:
     return release
 
 
+def program_of(client: Path) -> list[str]:
+    """The `kybern` of the code in a folder, which must be in PYTHONPATH."""
+    scripts = tomllib.loads((client / "pyproject.toml").read_text())["project"]["scripts"]
+    module = scripts["kybern"].removesuffix(":main")
+    return [sys.executable, "-c", f"import sys; from {module} import main; sys.exit(main())"]
+
+
 async def type_as(client: Path, shop: Shop, line: str) -> tuple[int | None, str]:
     """The exit code and the output of a command in the project's folder."""
     process = await asyncio.create_subprocess_exec(
-        str(Path(sys.executable).with_name("kybern")),
+        *program_of(client),
         *line.split(),
         cwd=shop.folder,
         env={**os.environ, "PYTHONPATH": str(client), "PYTHONSAFEPATH": "1", "KUBECONFIG": str(shop.kubeconfig)},

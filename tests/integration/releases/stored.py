@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.cluster.objects import CLAIM, name_of
-from kybern.admin.compose.cluster.state import State
-from kybern.admin.compose.ownership import is_applied
+from cli.compose.cluster.objects import CLAIM, name_of
+from cli.compose.cluster.state import State
+from cli.compose.ownership import is_applied
 from kybern.client.encrypted import Keyring
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import KeyValue, Put

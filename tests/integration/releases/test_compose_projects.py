@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.cluster.rollout import pending
-from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
-from kybern.cli.util.compose_project import user_errors
+from cli.compose.cluster.rollout import pending
+from cli.compose.cluster.state import read_state
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.verbs.up import Applier, ApplyOptions
+from cli.util.compose_project import user_errors
 from tests.integration.control.compose_shop import Shop, open_shop
 from tests.integration.releases.clients import OLDER, UP, client_of, type_as
 

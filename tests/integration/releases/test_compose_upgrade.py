@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.convert.service.config_objects import content_of
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
+from cli.compose.cluster.state import read_state
+from cli.compose.convert.service.config_objects import content_of
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.verbs.up import Applier, ApplyOptions
 from master.migrations import compose_isolation
 from tests.integration.control.compose_shop import Shop, open_shop
 from tests.integration.releases.clients import UP, client_of, type_as

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.cluster.objects import images_of
-from kybern.admin.compose.cluster.state import read_state
+from cli.compose.cluster.objects import images_of
+from cli.compose.cluster.state import read_state
 from kybern.api.resources import NAMESPACES
 from kybern.version import PREVIOUS_COMMIT
 from tests.integration.control.compose_shop import open_shop

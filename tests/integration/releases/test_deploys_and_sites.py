@@ -9,16 +9,16 @@ from pathlib import Path
 
 import msgspec
 
-from kybern.admin.compose.cluster.objects import name_of
-from kybern.admin.compose.cluster.revisions import Revision
-from kybern.admin.compose.cluster.slots import CURRENT, EARLIER, PREVIOUS, SUCCEEDED, secret_name
-from kybern.admin.compose.convert.https.ingresses import restrictions_in
-from kybern.admin.compose.draft.options import ApplyOptions
-from kybern.admin.compose.notes import Weight
-from kybern.admin.compose.ownership import Document
-from kybern.admin.compose.plan.guards import moved_out
-from kybern.admin.compose.plan.rollback import choose_target
-from kybern.admin.writers import is_stopped, replicas_before
+from cli.compose.cluster.objects import name_of
+from cli.compose.cluster.revisions import Revision
+from cli.compose.cluster.slots import CURRENT, EARLIER, PREVIOUS, SUCCEEDED, secret_name
+from cli.compose.convert.https.ingresses import restrictions_in
+from cli.compose.draft.options import ApplyOptions
+from cli.compose.notes import Weight
+from cli.compose.ownership import Document
+from cli.compose.plan.guards import moved_out
+from cli.compose.plan.rollback import choose_target
+from cli.shared.writers import is_stopped, replicas_before
 from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.records.compose import deploys

@@ -8,8 +8,8 @@ import tarfile
 from datetime import UTC, datetime
 from unittest.mock import Mock
 
-from kybern.admin.fleet.planning import inventory
-from kybern.admin.moving import folder
+from cli.cluster.fleet.planning import inventory
+from cli.data.moving import folder
 from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.clock import SystemClock
 from kybern.config import legacy_defaults, settings

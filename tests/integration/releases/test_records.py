@@ -6,9 +6,9 @@ from datetime import timedelta
 
 import msgspec
 
-from kybern.admin.compose.cluster.objects import images_of, name_of
-from kybern.admin.compose.draft.options import ApplyOptions
-from kybern.admin.compose.plan.rollback import choose_target
+from cli.compose.cluster.objects import images_of, name_of
+from cli.compose.draft.options import ApplyOptions
+from cli.compose.plan.rollback import choose_target
 from kybern.api.records.compose.deploys import Journal
 from kybern.api.records.users import accounts, credentials
 from kybern.api.types import Object

@@ -9,19 +9,19 @@ from unittest.mock import AsyncMock, Mock
 import aiohttp
 import pytest
 
+from cli.cluster.users import accounts, renewal, tokens
+from cli.util import kubeconfig
 from kybern import reasons
-from kybern.admin.users import accounts, renewal, tokens
 from kybern.api import resources
-from kybern.cli.util import kubeconfig
 from kybern.client.kubeconfig import read_access
 from kybern.client.memory_store import MemoryStore
 from kybern.client.objects import ObjectsClient
 from kybern.config.models import Cluster
 from kybern.explain.control_plane import ControlPlane
-from kybern.explain.fetch import fetch_and_explain
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth.users import APISERVER
+from master.explain.fetch import fetch_and_explain
 from master.health.monitor import HealthMonitor
 from master.rest.server import RestServer
 from tests.integration.apiserver.bootstrapping import bootstrap

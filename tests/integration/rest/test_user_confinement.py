@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from kybern.admin.users import accounts
+from cli.cluster.users import accounts
 from kybern.api import resources
 from kybern.api.helpers.pods.pod_security import ENFORCE
 from kybern.api.kinds.rbac import ROLE_BINDINGS

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kybern.cli.main import run
+from cli.main import run
 from kybern.config.loading import dump
 from kybern.config.models import StoreConfig
 from kybern.formats import snapshots

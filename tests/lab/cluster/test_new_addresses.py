@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.host.systemd import Processes
+from cli.cluster.host.systemd import Processes
 from kybern.bootstrap.bundles import edit_config
 from kybern.bootstrap.cluster_file import Layout
 from kybern.config.agent_files import learned_masters
@@ -29,7 +29,7 @@ FIRST, SECOND, THIRD, NODE = (f"198.51.100.{n}" for n in (11, 12, 13, 101))
 _START = """
 import pathlib, sys
 from kybern.bootstrap.cluster_file import Layout
-from kybern.admin.host.systemd import Processes
+from cli.cluster.host.systemd import Processes
 Processes(Layout(pathlib.Path(sys.argv[1]), pathlib.Path(sys.argv[1], "data"))).start(sys.argv[2:])
 """
 

@@ -30,9 +30,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from cli.cluster.host import discovery, join_tokens
+from cli.cluster.users import accounts, dashboard, tokens
 from kybern import pki
-from kybern.admin.host import discovery, join_tokens
-from kybern.admin.users import accounts, dashboard, tokens
 from kybern.api.errors import Reason
 from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
 from kybern.api.kinds.rbac import ROLE_BINDINGS

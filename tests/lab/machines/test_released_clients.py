@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import shlex
 import shutil
 import subprocess
@@ -14,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from kybern.version import build_of
+from tests.integration.releases.clients import program_of
 from tests.lab.machines import earlier, sites
 from tests.lab.machines.asking import ADMIN, until_ready, until_serving
 from tests.lab.machines.hosts import ROOT, Site, wait_for
@@ -59,7 +59,7 @@ def run_on_laptop(site: Site, source: Path, folder: Path, command: str) -> subpr
     shutil.copy(site["m1"].root / "etc/kybern/admin.kubeconfig", folder / "config")
     variables = {"KUBECONFIG": folder / "config", "PYTHONPATH": source, "PYTHONSAFEPATH": 1, "no_proxy": "*"}
     words = ["env", *(f"{name}={value}" for name, value in variables.items())]
-    words += [os.fspath(Path(sys.executable).with_name("kybern")), *command.split()]
+    words += [*program_of(source), *command.split()]
     return subprocess.run(site["m1"].outside(*words), capture_output=True, text=True, timeout=600, check=False)
 
 

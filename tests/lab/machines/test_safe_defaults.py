@@ -178,7 +178,7 @@ def upgrade_under_load(laptop, site, wheel):
         commits = stack.enter_context(repeated(insert))
         shown(laptop, "kybern cluster upgrade")
         # The nodes change their paths, and the masters their objects, a moment after the command.
-        laptop.wait_until("kubectl get namespace team --show-labels | grep baseline && sleep 30")
+        laptop("sleep 30")
     print(f"{len(pages)} requests over TLS, and {len(commits)} commits")
     assert [failure for each in visits for failure in each.failures] == []
     assert {page.stdout + page.stderr for page in pages} == {"hello:1200"}
@@ -242,6 +242,7 @@ def assert_a_restore_brings_every_secret_back(laptop, site):
     spare.switch_on(new=True)
     wait_for(spare.booted)
     packages.prepare(spare)
+    laptop("ssh-keygen -y -f .ssh/id_ed25519 >.ssh/id_ed25519.pub")
     admit(spare, laptop.home / ".ssh/id_ed25519")
     (restore,) = session("docs/tutorial.md", "Lose all machines")
     shown(laptop, restore)

@@ -249,7 +249,7 @@ def test_the_upgrade_learns_of_listeners_served_ports_and_restricting_rules(netw
     firewall.add("accept", "tcp", 81, OUTSIDE)
     firewall.add("drop", "udp", 82)
     with n1.ns.socket(socket.SOCK_DGRAM, (n1.address, 83)):
-        lines = n1.ns.run("bash", str(ROOT / "kybern/admin/fleet/upgrades/upgrade_conditions.sh")).splitlines()
+        lines = n1.ns.run("bash", str(ROOT / "cli/cluster/fleet/upgrades/upgrade_conditions.sh")).splitlines()
     holds = {line.removeprefix("holds ") for line in lines}
     assert {f"listens/udp/83/{n1.address}", f"serves/tcp/{NODE_PORT}", f"serves/udp/{HOST_PORT}"} <= holds
     assert {each for each in holds if each.startswith("restricts/")} >= {"restricts/81", "restricts/82"}

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from kybern.admin import published_ports
+from cli.shared import published_ports
 from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient
 from kybern.findings import Finding

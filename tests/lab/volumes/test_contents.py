@@ -13,7 +13,7 @@ import tarfile
 
 import pytest
 
-from kybern.admin.volumes import archives
+from cli.data.volumes import archives
 from kybern.api.errors import StatusError
 from kybern.formats.tar import PIECE_BYTES
 from kybern.pb.v1 import node_agent_pb2 as pb

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.convert.conversion import convert
-from kybern.admin.compose.load.project import LoadOptions, load
+from cli.compose.convert.conversion import convert
+from cli.compose.load.project import LoadOptions, load
 from tests.compare.compose import known, schema
 from tests.compare.compose.generator import Generated, generate
 from tests.compare.compose.verdict import Verdict

@@ -4,7 +4,7 @@ import re
 import sys
 from pathlib import Path
 
-from kybern.cli.replacing import older_libraries
+from cli.replacing import older_libraries
 from tests.manual import ROOT
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import typer
 
-from kybern.cli.main import application
+from cli.main import application
 from lab.main import app as lab
 from tests.manual import PAGES, ROOT, mentioned, session, transcribed, typed
 

@@ -11,7 +11,7 @@ from packaging.requirements import Requirement
 ROOT = Path(__file__).parents[3]
 
 
-@pytest.mark.parametrize("package", ["kybern", "store", "master", "node", "lab"])
+@pytest.mark.parametrize("package", ["kybern", "store", "master", "node", "cli", "lab"])
 def test_every_folder_of_modules_is_a_package(package: str) -> None:
     # Python finds folders without __init__.py on a disk, and not in a wheel.
     folders = {path.parent for path in (ROOT / package).rglob("*.py")}

@@ -39,10 +39,10 @@ def host(tmp_path: Path) -> Path:
 
 
 def install(host: Path, *, kybern: str = "", replacing: str = "") -> subprocess.CompletedProcess[str]:
-    """Install a wheel with this text of `kybern.cli.replacing`. `kybern` is what `kybern install` does."""
+    """Install a wheel with this text of `cli.replacing`. `kybern` is what `kybern install` does."""
     program(host / "kybern/bin/kybern", kybern)
     with zipfile.ZipFile(host / "kybern-1.whl", "w") as wheel:
-        wheel.writestr("kybern/cli/replacing.py", replacing)
+        wheel.writestr("cli/replacing.py", replacing)
     variables = {"PATH": f"{host}/bin:{os.defpath}", "KYBERN_PREFIX": f"{host}/kybern", "KYBERN_UNITS": f"{host}/units"}
     command = ["bash", "install.sh", "kybern-1.whl"]
     return subprocess.run(command, cwd=host, env=variables, capture_output=True, text=True, check=False)

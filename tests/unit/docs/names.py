@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[3]
 # The pages about tests and benchmarks.
 BESIDE_THE_CODE = (*ROOT.glob("tests/**/README.md"), ROOT / "tests/platforms.md", ROOT / "bench/README.md")
-PACKAGES = ("kybern", "master", "node", "store", "lab", "tests", "bench")
+PACKAGES = ("kybern", "master", "node", "store", "cli", "lab", "tests", "bench")
 _FOLDERS = (*PACKAGES, "docs", "proto", "deploy", "vagrant", "examples")
 _TOP = "|".join(_FOLDERS)
 _START = r"(?<![\w./:<>*-])"

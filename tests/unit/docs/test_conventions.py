@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
-SOURCE_PACKAGES = ("kybern", "master", "node", "store", "lab")
+SOURCE_PACKAGES = ("kybern", "master", "node", "store", "cli", "lab")
 _PREDICATE = re.compile(r"bool|any|all|isinstance|exists|startswith|endswith|_?(is|has)_\w+")
 # Matching every node of the source against the patterns below would take seconds.
 _CHECKED = {ast.arg, ast.AnnAssign, ast.Assign, ast.BinOp, ast.AugAssign}

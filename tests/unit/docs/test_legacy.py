@@ -23,7 +23,7 @@ _EXEMPT = ("kybern/version.py", "kybern/config/models.py", "node/network/pods/cn
 
 def sources() -> Iterator[tuple[str, str]]:
     """The path and text of each module that is not generated."""
-    for package in ("kybern", "master", "node", "store", "lab"):
+    for package in ("kybern", "master", "node", "store", "cli", "lab"):
         for file in sorted((ROOT / package).rglob("*.py")):
             if not file.is_relative_to(ROOT / "kybern/pb"):
                 yield str(file.relative_to(ROOT)), file.read_text(encoding="utf-8")

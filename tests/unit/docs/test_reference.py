@@ -9,9 +9,9 @@ import msgspec
 import pytest
 import typer
 
+from cli.help import rendering
+from cli.main import application
 from docs import generate
-from kybern.cli.help import rendering
-from kybern.cli.main import application
 from kybern.config import models
 
 

@@ -12,9 +12,9 @@ import msgspec
 import pytest
 import typer
 
+from cli.main import application
 from kybern import reasons
 from kybern.api.records.nodes import node_findings
-from kybern.cli.main import application
 from kybern.explain import control_plane
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.explain.laptop import for_laptop
@@ -26,7 +26,7 @@ REASONS = [value for name, value in vars(reasons).items() if name.isupper() and 
 _PLACE = re.compile(r"\b[Oo]n\b|\bthere\b|\bof (x|the master)|\bevery master\b")
 _ON_LAPTOP = re.compile(r"(kubectl|helm|docker (build|push)|kybern (?!certs|install|store|upgrade|encryption|reset))\b")
 # What a daemon reports about itself gets its machine from the master that passes it on. These speak of other machines.
-_ABOUT_OTHERS = ("kybern/explain/", "kybern/admin/")
+_ABOUT_OTHERS = ("kybern/explain/", "master/explain/", "cli/compose/", "cli/cluster/", "cli/data/", "cli/shared/")
 _NEED_A_LOGIN = ("sudoedit ", "sudo systemctl edit ", "sudo kybern store member remove ", "sudo kybern volume import ")
 
 

@@ -23,7 +23,7 @@ _MAKES_SECONDS = re.compile(
     r"\.total_seconds\(|\)\.timestamp\(|now\.timestamp\(|\btime\.time(_ns)?\(|\bseconds_until\("
 )
 _TIMERS = {"sleep", "timeout", "timeout_at", "call_later", "call_at", "sync_at", "resync_within"}
-_NOT_DAEMONS = ("kybern/admin/", "kybern/cli/", "kybern/clock", "master/simulation/", "node/runtime/fake/")
+_NOT_DAEMONS = ("cli/", "kybern/clock", "master/simulation/", "node/runtime/fake/")
 # The modules that turn the wall clock into seconds and have a timer, and why a jump need not wake them.
 _UNRELATED = "no timer's delay comes from the wall clock"
 NOT_WOKEN = {
@@ -110,7 +110,7 @@ def _has_computed_timer(source: str) -> bool:
 def test_no_module_waits_for_the_wall_clock_without_hearing_of_jumps() -> None:
     """A new entry either subscribes with `kybern.clock_jumps`, or goes into `NOT_WOKEN` with its reason."""
     found = set()
-    for path in (path for top in ("kybern", "master", "node", "store") for path in (ROOT / top).rglob("*.py")):
+    for path in (path for top in ("kybern", "master", "node", "store", "cli") for path in (ROOT / top).rglob("*.py")):
         name, source = path.relative_to(ROOT).as_posix(), path.read_text()
         if name.startswith(_NOT_DAEMONS):
             continue

@@ -5,9 +5,9 @@ import os
 
 import pytest
 
-from kybern.admin.host import authorized_keys, identity
-from kybern.admin.host.systemd import Systemd
-from kybern.admin.volumes import archives
+from cli.cluster.host import authorized_keys, identity
+from cli.cluster.host.systemd import Systemd
+from cli.data.volumes import archives
 from kybern.backups import steps
 from kybern.backups.errors import BackupError
 from kybern.errors import UserError

@@ -34,7 +34,7 @@ import enum, errno, signal, sys
 signal.Signals = enum.IntEnum("Signals", {"SIGINT": 2, "SIGBUS": 10, "SIGTERM": 15, "SIGINFO": 29, "SIGUSR1": 30})
 errno.EDQUOT = 69
 from pathlib import Path
-from tests.unit.kybern.admin.compose.converted import converted
+from tests.unit.cli.compose.converted import converted
 for given in ("10", "SIGPWR", "SIGINFO"):
     project = converted(Path(sys.argv[1]), "services: {a: {image: a, stop_signal: %s}}" % given)
     [container] = project.workloads[0].document["spec"]["template"]["spec"]["containers"]
@@ -75,7 +75,9 @@ def test_a_pipe_is_widened_without_pythons_constant(monkeypatch: pytest.MonkeyPa
 
 def test_a_name_that_some_pythons_lack_is_used_only_by_a_module_that_checks_for_it() -> None:
     unchecked = []
-    for path in (path for package in ("kybern", "master", "node", "store") for path in (ROOT / package).rglob("*.py")):
+    for path in (
+        path for package in ("kybern", "master", "node", "store", "cli") for path in (ROOT / package).rglob("*.py")
+    ):
         text = path.read_text()
         used = [(module, name) for module, names in LACKING.items() for name in names.split() if name in text]
         for node in ast.walk(ast.parse(text)) if used else ():

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.host.status_report import ClusterStatus, DaemonRow
-from kybern.cli.util.findings import table
+from cli.cluster.host.status_report import ClusterStatus, DaemonRow
+from cli.util.findings import table
 from kybern.explain.control_plane import version_skew
 from kybern.version import archive_stamp, build_of, from_git_version, git_version, may_be_older, version
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from importlib import metadata
 from pathlib import Path
 
-from kybern.admin.fleet.upgrades import package
+from cli.cluster.fleet.upgrades import package
 from kybern.formats.image_archive import config_of, image_archive
 from kybern.host.example_images import images
 from tests.lab.machines.packages import LIBRARY

@@ -21,6 +21,7 @@ from lab.paths import project_root
 from lab.progress import Progress
 from lab.system import ADMIN_PATH
 from tests.integration.releases.catalog import HOME, RELEASES, Format, archive_of, releases_with
+from tests.integration.releases.clients import program_of
 from tests.integration.releases.write.story import Story
 from tests.lab.machines.earlier import export
 
@@ -37,7 +38,7 @@ def install(release: str) -> Path:
     programs = HOME / "programs"
     programs.mkdir()
     for name in _PROGRAMS:
-        program = shlex.quote(str(Path(sys.executable).with_name(name)))
+        program = shlex.join(program_of(source) if name == "kybern" else [str(Path(sys.executable).with_name(name))])
         (programs / name).write_text(f'#!/bin/sh\nPYTHONSAFEPATH=1 PYTHONPATH={source} exec {program} "$@"\n')
         (programs / name).chmod(0o755)
     return programs

@@ -17,7 +17,7 @@ from kybern.clock import run_virtual
 from tests.unit.node.volumes.replicated_site import Site
 
 # The module has moved after 0.4.0.
-_FLEET = "kybern.admin.fleet.planning" if util.find_spec("kybern.admin.fleet.planning") else "kybern.admin.fleet"
+_FLEET = "cli.cluster.fleet.planning" if util.find_spec("cli.cluster.fleet.planning") else "cli.cluster.fleet"
 inventory = import_module(f"{_FLEET}.inventory")
 
 

@@ -12,7 +12,7 @@ from unittest import mock
 
 import msgspec
 
-from kybern.admin.volumes.volume_requests import VolumeRequests
+from cli.data.volumes.volume_requests import VolumeRequests
 from kybern.api import errors, resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
@@ -21,9 +21,9 @@ from kybern.api.records.backups.volume_transfers import new_claim
 from kybern.api.wellknown import LABEL_HOSTNAME
 from kybern.backups.errors import BackupError
 from kybern.clock import run_virtual
-from kybern.explain.cluster_state import AnyObject
-from kybern.explain.kinds import backups
 from kybern.struct import replace
+from master.explain.cluster_state import AnyObject
+from master.explain.kinds import backups
 from node.backup.hooks import Hooks
 from tests.property.master.neighbours import team_b
 from tests.property.master.volumes import scenario, stand_ins

@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
-from kybern.admin.backups import backup_requests, full_backup
-from kybern.admin.requests import read_record, write_record
-from kybern.admin.volumes.volume_requests import VolumeRequests
+from cli.commands import requests as listing
+from cli.data.backups import backup_requests, full_backup
+from cli.data.volumes.volume_requests import VolumeRequests
+from cli.shared.requests import read_record, write_record
 from kybern.api import errors
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.records import record_json
 from kybern.api.records.backups import backup_state, recovery, volume_backups
-from kybern.cli.commands import requests as listing
 from tests.property.master.volumes import mixtures, programs, scenario
 from tests.property.master.volumes.cluster import SETTINGS, Traits
 from tests.property.master.volumes.rest import Rest

@@ -6,11 +6,11 @@ import os
 import re
 from dataclasses import replace
 
+from cli.commands import backup_volume
+from cli.data.backups.restoring import namespace as restoring
+from cli.data.backups.restoring.namespace_plan import Choice
 from kybern import struct
-from kybern.admin.backups.restoring import namespace as restoring
-from kybern.admin.backups.restoring.namespace_plan import Choice
 from kybern.api import resources
-from kybern.cli.commands import backup_volume
 from tests.property.master.promises import histories
 from tests.property.master.promises.checker import View
 from tests.property.master.promises.files import Names

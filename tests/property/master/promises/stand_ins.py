@@ -66,7 +66,7 @@ def commands_on(clock):
     with contextlib.ExitStack() as stack:
         for module in ("execute.session", "observe.observation", "observe.rollback_backups"):
             stand_in = SimpleNamespace(now=lambda _zone: clock.now())
-            stack.enter_context(mock.patch(f"kybern.admin.compose.{module}.datetime", stand_in, create=True))
+            stack.enter_context(mock.patch(f"cli.compose.{module}.datetime", stand_in, create=True))
         yield
 
 
@@ -78,8 +78,8 @@ def without_pods_of_run():
         return "", 0
 
     with (
-        mock.patch("kybern.admin.compose.verbs.run_command.run_once", run_once),
-        mock.patch("kybern.cli.util.local_streams.local_streams", lambda *_, **__: None),
+        mock.patch("cli.compose.verbs.run_command.run_once", run_once),
+        mock.patch("cli.util.local_streams.local_streams", lambda *_, **__: None),
         mock.patch.object(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None),
     ):
         yield

@@ -16,14 +16,14 @@ from unittest import mock
 import typer
 import yaml
 
-from kybern.admin.compose.cluster.objects import ProjectClient, images_of
-from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.convert.storage import local_docker
-from kybern.admin.compose.releases.state_machine import point_slot
+from cli import main
+from cli.compose.cluster.objects import ProjectClient, images_of
+from cli.compose.cluster.state import read_state
+from cli.compose.convert.storage import local_docker
+from cli.compose.releases.state_machine import point_slot
+from cli.util import compose_project
+from cli.util.compose_selection import Selection
 from kybern.api import resources
-from kybern.cli import main
-from kybern.cli.util import compose_project
-from kybern.cli.util.compose_selection import Selection
 from kybern.errors import UserError
 from tests.property.master.promises.checker import View, is_ready
 from tests.property.master.promises.files import PAGES, PASSWORD, File
@@ -134,7 +134,7 @@ class Player:
             contextlib.chdir(self._checkout),
             mock.patch.object(Selection, "access"),
             mock.patch.object(compose_project, "run_with_client", run_with_client),
-            mock.patch("kybern.admin.compose.verbs.run_command.run_once", run_once),
+            mock.patch("cli.compose.verbs.run_command.run_once", run_once),
             mock.patch.object(Noted, "run", run_or_kill),
             mock.patch("socket.gethostname", lambda: "laptop"),
             mock.patch.object(local_docker, "engine_name", lambda: "Docker"),

@@ -6,8 +6,8 @@ import shutil
 
 import msgspec
 
-from kybern.admin.fleet.removal.volumes import Storage
-from kybern.admin.volumes.promotion import promoted
+from cli.cluster.fleet.removal.volumes import Storage
+from cli.data.volumes.promotion import promoted
 from kybern.api import resources
 from kybern.api.defaults import apply_defaults
 from kybern.api.kinds.apps import STATEFUL_SETS

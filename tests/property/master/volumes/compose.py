@@ -8,15 +8,15 @@ from pathlib import Path
 
 import msgspec
 
-from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.draft.options import Consent
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.verbs.lifecycle import Lifecycle
-from kybern.admin.compose.verbs.scope import Scope
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
+from cli.compose.cluster.objects import ProjectClient
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.draft.options import Consent
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.verbs.lifecycle import Lifecycle
+from cli.compose.verbs.scope import Scope
+from cli.compose.verbs.up import Applier, ApplyOptions
+from cli.util.compose_project import TerminalOutput
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
-from kybern.cli.util.compose_project import TerminalOutput
 from tests.property.master.volumes import docker
 from tests.property.master.volumes.ledger import listed, rows_in
 from tests.property.master.volumes.tenants import Tenants

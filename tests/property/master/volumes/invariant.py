@@ -2,7 +2,7 @@
 
 from kybern.api.helpers.volume_binding import path_in
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
-from kybern.explain.kinds import replication
+from kybern.explain import replication
 from kybern.findings import Ref
 from kybern.formats.trash import FOLDER, entries_in
 from tests.property.master.volumes.edges import names_in

@@ -85,19 +85,19 @@ PLANTS = {
         'return f"', 'return "" if entry else f"', TRASH, "pays for another",
     ),
     "undelete-needs-room": Plant(
-        "kybern.cli.util.trash:source_of",
+        "cli.util.trash:source_of",
         "can_rename = not is_device", "can_rename = False", TRASH, "undelete fails",
     ),
     "renamed-service-writes-twice": Plant(
-        "kybern.admin.compose.plan.guards.claim_changes:judge",
+        "cli.compose.plan.guards.claim_changes:judge",
         "*_second_writers(change),", "", COMPOSE, "two writers",
     ),
     "refill-from-moving-day": Plant(
-        "kybern.admin.compose.plan.guards.claim_changes:_stale_sources",
+        "cli.compose.plan.guards.claim_changes:_stale_sources",
         "allowed = claim in consent.copy_again", "allowed = True", COMPOSE, "refilled from moving day",
     ),
     "renamed-volume-starts-empty": Plant(
-        "kybern.admin.compose.plan.guards.claim_changes:_left_behind",
+        "cli.compose.plan.guards.claim_changes:_left_behind",
         "allowed=claim in change.consent.leave_behind", "allowed=True", COMPOSE, "back in time",
     ),
     "leader-believes-a-restored-record": Plant(
@@ -105,12 +105,12 @@ PLANTS = {
         "Seen.CONFIRMED if response.confirmed else ", "", TRANSFERS, "row lost",
     ),
     "slow-update-cancels-the-next-backup": Plant(
-        "kybern.admin.compose.plan.rollback_point:before_update",
+        "cli.compose.plan.rollback_point:before_update",
         "set(kept) if goal.scope.idle and update.follows_run else set()", "set(kept)",
         LEAVING, "update without a backup",
     ),
     "move-in-again-uses-stale-data": Plant(
-        "kybern.admin.compose.verbs.move_out_command:mark_moved_out",
+        "cli.compose.verbs.move_out_command:mark_moved_out",
         "{MOVED_OUT: session.client.project}", "{}", LEAVING, "stale after a move",
     ),
     "node-starts-on-data-that-has-moved-out": Plant(
@@ -122,7 +122,7 @@ PLANTS = {
         "source == target", "True", LEAVING, "copy writes to its original",
     ),
     "import-gives-roles-without-pod-security": Plant(
-        "kybern.admin.moving.namespace_import:Importer._complete_namespace",
+        "cli.data.moving.namespace_import:Importer._complete_namespace",
         "if additions:", "if False:", EXPORTS, "restriction lost",
     ),
     "import-purges-the-newer-files": Plant(

@@ -16,10 +16,10 @@ from unittest import mock
 import msgspec.inspect
 import pytest
 
-from kybern.admin.compose.cluster.objects import containers_of
-from kybern.admin.compose.inspected import InspectedImage
+from cli.compose.cluster.objects import containers_of
+from cli.compose.inspected import InspectedImage
+from cli.util import trash
 from kybern.api.records.compose.image_facts import ImageFacts
-from kybern.cli.util import trash
 from kybern.clock import LoopClock
 from node.volumes.fs import tree
 from tests.property.master.volumes import docker, programs, rest
@@ -108,7 +108,7 @@ def in_place(seed, on_removal, engine=None):
         "msgspec.inspect.type_info": _type_info,
         "msgspec.structs.fields": lambda kind: _fields_of(kind if isinstance(kind, type) else type(kind)),
         "copy.deepcopy": lambda value, memo=None: _pickled_copy(value) if memo is None else _deepcopy(value, memo),
-        "kybern.admin.volumes.volume_requests.reuse_buffers": lambda: None,
+        "cli.data.volumes.volume_requests.reuse_buffers": lambda: None,
         "master.rest.volume_imports.reuse_buffers": lambda: None,
         # With one password for all runs, its keys are derived only once.
         "kybern.backups.keys.generate": lambda: "password",
@@ -138,27 +138,25 @@ def in_place(seed, on_removal, engine=None):
         "node.health.copies.several": ", ".join,
         "node.health.directories.several": ", ".join,
         "node.health.trash.several": ", ".join,
-        "kybern.admin.volumes.archives.pieces": lambda source, *_: iter([Path(source).read_bytes()]),
-        "kybern.admin.volumes.archives.size_of": lambda source: sum(
-            programs.files_in(Path(source).read_bytes()).values()
-        ),
-        "kybern.admin.volumes.volume_requests.in_background": _in_executor,
-        "kybern.cli.commands.volume.in_background": _in_executor,
-        "kybern.cli.util.trash.open_archive": functools.partial(_open_archive, trash.open_archive),
-        "kybern.admin.waiting.POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
-        "kybern.admin.compose.images.inspection.Inspector.inspect": _inspect,
-        "kybern.admin.compose.observe.claim_sources.has_docker": lambda: True,
-        "kybern.admin.compose.execute.claim_import.has_docker": lambda: True,
-        "kybern.admin.compose.verbs.up.commit_of": lambda _: "",
-        "kybern.admin.compose.convert.storage.local_docker.containers": list,
-        "kybern.admin.compose.convert.storage.local_docker.volume_names": lambda: {docker.VOLUME},
-        "kybern.admin.compose.convert.storage.local_docker.volume_sizes": dict,
-        "kybern.admin.compose.convert.storage.local_docker.image_names": lambda _: [],
-        "kybern.admin.compose.convert.storage.local_docker.archive": engine.archive,
-        "kybern.admin.compose.verbs.move_out_command.has_docker": lambda: True,
-        "kybern.admin.compose.verbs.move_out_command.blockers": mock.Mock(),
-        "kybern.admin.compose.convert.storage.docker_volumes.rename": lambda *_: None,
-        "kybern.admin.compose.convert.storage.docker_volumes.NewVolume": lambda *_, **__: engine,
+        "cli.data.volumes.archives.pieces": lambda source, *_: iter([Path(source).read_bytes()]),
+        "cli.data.volumes.archives.size_of": lambda source: sum(programs.files_in(Path(source).read_bytes()).values()),
+        "cli.data.volumes.volume_requests.in_background": _in_executor,
+        "cli.commands.volume.in_background": _in_executor,
+        "cli.util.trash.open_archive": functools.partial(_open_archive, trash.open_archive),
+        "cli.shared.waiting.POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
+        "cli.compose.images.inspection.Inspector.inspect": _inspect,
+        "cli.compose.observe.claim_sources.has_docker": lambda: True,
+        "cli.compose.execute.claim_import.has_docker": lambda: True,
+        "cli.compose.verbs.up.commit_of": lambda _: "",
+        "cli.compose.convert.storage.local_docker.containers": list,
+        "cli.compose.convert.storage.local_docker.volume_names": lambda: {docker.VOLUME},
+        "cli.compose.convert.storage.local_docker.volume_sizes": dict,
+        "cli.compose.convert.storage.local_docker.image_names": lambda _: [],
+        "cli.compose.convert.storage.local_docker.archive": engine.archive,
+        "cli.compose.verbs.move_out_command.has_docker": lambda: True,
+        "cli.compose.verbs.move_out_command.blockers": mock.Mock(),
+        "cli.compose.convert.storage.docker_volumes.rename": lambda *_: None,
+        "cli.compose.convert.storage.docker_volumes.NewVolume": lambda *_, **__: engine,
     }
     with pytest.MonkeyPatch.context() as patch:
         for name, stand_in in stand_ins.items():

@@ -5,9 +5,11 @@ from typing import Any
 
 import msgspec
 
-from kybern.admin.backups.restoring import namespace as restoring
-from kybern.admin.backups.restoring.namespace_plan import Choice
-from kybern.admin.backups.restoring.source import Source
+from cli.commands import backup_volume, volume
+from cli.data.backups.restoring import namespace as restoring
+from cli.data.backups.restoring.namespace_plan import Choice
+from cli.data.backups.restoring.source import Source
+from cli.util.claims import tell
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
@@ -15,8 +17,6 @@ from kybern.api.records.backups.volume_backups import Backup
 from kybern.backups.cluster_state import SavedState
 from kybern.backups.destination import Destination, access_to
 from kybern.backups.keys import Password
-from kybern.cli.commands import backup_volume, volume
-from kybern.cli.util.claims import tell
 from tests.property.master.volumes.actions import Actions, keys_of
 from tests.property.master.volumes.decisions import KEEP_LAST, TRASH_TTL
 from tests.property.master.volumes.disks import BLOCK, PAGES

@@ -8,14 +8,14 @@ from unittest import mock
 
 import typer
 
-from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.volumes.volume_requests import VolumeRequests
+from cli.commands import namespace as namespace_commands
+from cli.compose.cluster.objects import ProjectClient
+from cli.data.volumes.volume_requests import VolumeRequests
+from cli.main import application
+from cli.util import claims, compose_project
+from cli.util.compose_selection import Selection
 from kybern.api.errors import StatusError
 from kybern.backups.errors import BackupError
-from kybern.cli.commands import namespace as namespace_commands
-from kybern.cli.main import application
-from kybern.cli.util import claims, compose_project
-from kybern.cli.util.compose_selection import Selection
 from kybern.errors import UserError
 from tests.property.master.volumes.rest import Rest
 

@@ -2,7 +2,7 @@
 
 import typer
 
-from kybern.cli.main import application
+from cli.main import application
 from tests.property.master.volumes.actions import Actions
 from tests.property.master.volumes.compose import Shop
 from tests.property.master.volumes.exports import Exporter

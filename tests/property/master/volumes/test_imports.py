@@ -6,14 +6,14 @@ import json
 from datetime import UTC, datetime
 from unittest import mock
 
-from kybern.admin.moving import discovery, folder
-from kybern.admin.moving.namespace_import import Importer, Options
+from cli.data.moving import discovery, folder
+from cli.data.moving.namespace_import import Importer, Options
+from cli.util.compose_project import TerminalOutput
 from kybern.api import resources
 from kybern.api.helpers.volume_binding import SAME_NODE_AS
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.records.backups.volume_transfers import new_claim
-from kybern.cli.util.compose_project import TerminalOutput
 from tests.property.master.volumes import scenario
 from tests.property.master.volumes.ledger import rows_in
 from tests.property.master.volumes.mixtures import COMPOSE

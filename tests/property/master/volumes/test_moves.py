@@ -8,14 +8,15 @@ from unittest import mock
 
 import pytest
 
-from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.lock import read_journal
-from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient
-from kybern.admin.compose.execute.base import Plan
-from kybern.admin.compose.execute.objects import Delete
-from kybern.admin.compose.execute.parent_data import Inherit
-from kybern.admin.compose.images import pull_secret
-from kybern.admin.compose.notes import Weight
+from cli.commands import volume
+from cli.compose import naming
+from cli.compose.cluster.lock import read_journal
+from cli.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient
+from cli.compose.execute.base import Plan
+from cli.compose.execute.objects import Delete
+from cli.compose.execute.parent_data import Inherit
+from cli.compose.images import pull_secret
+from cli.compose.notes import Weight
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.volume_binding import path_in
@@ -23,7 +24,6 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, PROVISIONER
 from kybern.api.kinds.storage import STORAGE_CLASSES
 from kybern.api.records.backups import volume_transfers
 from kybern.api.records.backups.volume_backups import SCHEDULE
-from kybern.cli.commands import volume
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
 from master.controllers.backups import requests

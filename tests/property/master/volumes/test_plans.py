@@ -7,9 +7,9 @@ from collections import Counter
 
 import pytest
 
-from kybern.admin.compose.cluster.lock import read_journal
-from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.execute.base import Plan
+from cli.compose.cluster.lock import read_journal
+from cli.compose.cluster.state import read_state
+from cli.compose.execute.base import Plan
 from tests.property.master.volumes import scenario
 from tests.property.master.volumes.compose import PROJECT
 from tests.property.master.volumes.mixtures import COMPOSE

@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.load.project import LoadOptions, load
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
+from cli.compose.cluster.objects import ProjectClient
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.load.project import LoadOptions, load
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.verbs.up import Applier, ApplyOptions
+from cli.util.compose_project import TerminalOutput
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.records.backups.volume_backups import KEPT_BACKUP, SCHEDULE
-from kybern.cli.util.compose_project import TerminalOutput
 from tests.property.master.volumes import scenario
 from tests.property.master.volumes.compose import PROJECT
 from tests.property.master.volumes.mixtures import COMPOSE

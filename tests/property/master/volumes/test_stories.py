@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from cli.commands import backup_volume
 from kybern.api import errors, resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
@@ -13,7 +14,6 @@ from kybern.api.records.backups.volume_transfers import REQUEST_TENANT, TRANSFER
 from kybern.api.records.routes.volume_trash import TRASH_PATH
 from kybern.claims import fact_reader
 from kybern.claims.whereabouts import locate
-from kybern.cli.commands import backup_volume
 from kybern.formats.trash import FOLDER, entries_in
 from tests.property.master.volumes import invariant, rest, scenario
 from tests.property.master.volumes.mixtures import EVERYTHING, TRASH

@@ -6,18 +6,18 @@ from unittest import mock
 
 import pytest
 
-from kybern.admin.compose.cluster.lock import read_journal
-from kybern.admin.compose.cluster.objects import ProjectClient
-from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
-from kybern.admin.compose.convert.service.pod_builder import ConvertOptions
-from kybern.admin.compose.draft.options import Consent
-from kybern.admin.compose.verbs import move_out_command, run_command
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.verbs.up import Applier, ApplyOptions
+from cli.compose.cluster.lock import read_journal
+from cli.compose.cluster.objects import ProjectClient
+from cli.compose.cluster.rollout import Rollout, RolloutError
+from cli.compose.convert.service.pod_builder import ConvertOptions
+from cli.compose.draft.options import Consent
+from cli.compose.verbs import move_out_command, run_command
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.verbs.up import Applier, ApplyOptions
+from cli.util.compose_project import TerminalOutput
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
-from kybern.cli.util.compose_project import TerminalOutput
 from kybern.errors import UserError
 from tests.property.master.volumes import scenario
 from tests.property.master.volumes.compose import PROJECT, File

@@ -5,14 +5,14 @@ from unittest import mock
 
 import pytest
 
-from kybern.admin.compose.cluster.lock import read_journal
-from kybern.admin.compose.cluster.objects import images_of
-from kybern.admin.compose.cluster.rollout import RolloutError
-from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.execute.data import Restore
-from kybern.admin.compose.execute.objects import Apply
-from kybern.admin.compose.execute.pods import AwaitHealthy, RequireStopped
-from kybern.admin.volumes.volume_requests import VolumeRequests
+from cli.compose.cluster.lock import read_journal
+from cli.compose.cluster.objects import images_of
+from cli.compose.cluster.rollout import RolloutError
+from cli.compose.cluster.state import read_state
+from cli.compose.execute.data import Restore
+from cli.compose.execute.objects import Apply
+from cli.compose.execute.pods import AwaitHealthy, RequireStopped
+from cli.data.volumes.volume_requests import VolumeRequests
 from tests.property.master.volumes import scenario
 from tests.property.master.volumes.mixtures import COMPOSE
 from tests.property.master.volumes.typed_commands import Killed, Owner, _folder  # noqa: F401 - a fixture

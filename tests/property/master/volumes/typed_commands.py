@@ -10,17 +10,17 @@ from unittest import mock
 import pytest
 from typer.main import get_command
 
-from kybern.admin.compose.cluster.objects import ProjectClient, images_of, replicas_of
-from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.execute.base import Plan
-from kybern.admin.compose.execute.session import Session
-from kybern.admin.compose.notes import BlockedError, Note
-from kybern.admin.compose.releases.state_machine import point_slot
+from cli import main, tree
+from cli.compose.cluster.objects import ProjectClient, images_of, replicas_of
+from cli.compose.cluster.state import read_state
+from cli.compose.errors import ComposeError
+from cli.compose.execute.base import Plan
+from cli.compose.execute.session import Session
+from cli.compose.notes import BlockedError, Note
+from cli.compose.releases.state_machine import point_slot
+from cli.util.compose_selection import Selection
 from kybern.api import errors
 from kybern.api.wellknown import COMPOSE_PULL_SECRET
-from kybern.cli import main, tree
-from kybern.cli.util.compose_selection import Selection
 from kybern.errors import UserError
 from tests.property.master.volumes.compose import PROJECT
 from tests.property.master.volumes.ledger import rows_in

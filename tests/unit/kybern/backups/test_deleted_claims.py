@@ -9,7 +9,7 @@ from kybern.api.types import Pod
 from kybern.backups import schedule
 from kybern.backups.coverage import why_skipped
 from tests.unit.kybern.backups.saved import DELETED, claim_and_volume, pod_with
-from tests.unit.kybern.explain.clusters import THEN, Cluster
+from tests.unit.master.explain.clusters import THEN, Cluster
 
 
 @pytest.mark.parametrize(("finalizers", "scheduled"), [(DELETED["finalizers"], True), (["example.org/other"], False)])

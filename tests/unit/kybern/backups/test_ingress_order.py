@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from kybern.admin.backups.restoring.object_creator import Creator
+from cli.data.backups.restoring.object_creator import Creator
 from kybern.api import errors
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.backups.cluster_state import Stored

@@ -9,8 +9,8 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from kybern.admin.backups.restoring import images
-from kybern.admin.backups.restoring.object_creator import Creator
+from cli.data.backups.restoring import images
+from cli.data.backups.restoring.object_creator import Creator
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.api.records.backups import recovery
 from kybern.api.records.users import accounts

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kybern.admin.compose.cluster.revisions import Revision
-from kybern.admin.compose.mounted import Record
+from cli.compose.cluster.revisions import Revision
+from cli.compose.mounted import Record
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.backups.cluster_state import Stored
 from kybern.backups.restore.namespace_objects import rewrite

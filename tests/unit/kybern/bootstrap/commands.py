@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kybern.cli.main import run
+from cli.main import run
 
 
 def init(folder: Path, *more: str) -> int:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kybern.cli.main import run
+from cli.main import run
 from kybern.client.encrypted import MasterKeyring
 from kybern.config.loading import load
 from kybern.config.models import DockerRuntime, MasterConfig, NodeConfig, StoreConfig

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 import yaml
 
+from cli.cluster.host import cleanup
+from cli.main import run
 from kybern import atomic_file
-from kybern.admin.host import cleanup
 from kybern.bootstrap.bundles import read_cluster
 from kybern.bootstrap.cluster_file import Layout
-from kybern.cli.main import run
 from kybern.config.agent_files import CLAIM, OF_MEMBERSHIP
 from kybern.config.loading import load
 from kybern.config.models import CriRuntime, MasterConfig, NodeConfig, StoreConfig, Tls

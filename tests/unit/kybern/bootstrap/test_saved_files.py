@@ -2,8 +2,8 @@
 
 import pytest
 
+from cli.data.backups.restoring.cluster import is_prepared
 from kybern import pki
-from kybern.admin.backups.restoring.cluster import is_prepared
 from kybern.bootstrap import membership, saved_files
 from kybern.bootstrap.cluster_file import ClusterFile, Layout
 from kybern.config.loading import load

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kybern.admin.fleet.upgrades.legacy_settings import changing
+from cli.cluster.fleet.upgrades.legacy_settings import changing
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.config import legacy_defaults, settings
 from kybern.config.models import Cluster

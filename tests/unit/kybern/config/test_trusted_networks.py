@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from cli.main import run
 from kybern.bootstrap.bundles import read_cluster
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, node_config
-from kybern.cli.main import run
 from kybern.config import settings
 from kybern.config.loading import dump, parse
 from kybern.config.models import Cluster, NodeConfig

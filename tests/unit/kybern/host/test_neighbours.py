@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.host import single_machine
+from cli.cluster.host import single_machine
 from kybern.bootstrap import settings_editor
 from kybern.bootstrap.bundles import encode_config
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, node_config, parse_settings

@@ -5,8 +5,8 @@ import hashlib
 
 import pytest
 
+from cli.main import run
 from kybern.backups import restic_program
-from kybern.cli.main import run
 from kybern.errors import UserError
 from kybern.host import restic
 

@@ -44,7 +44,7 @@ for first, second in itertools.pairwise([*uses, uses[0]]):
 STARTS = {
     "daemon": "import asyncio, kybern.daemon as d; d.run('d', lambda _: asyncio.sleep(0), "
     "log_level='info', log_format='text')",
-    "command": "from kybern.cli.main import run; run(['why', '--no-such-option'])",
+    "command": "from cli.main import run; run(['why', '--no-such-option'])",
 }
 
 
@@ -70,7 +70,9 @@ def test_no_module_keeps_an_unguarded_function_from_its_import() -> None:
         return {name for child in ast.iter_child_nodes(node) if child not in skipped for name in kept(child)}
 
     files = (
-        file for package in ("kybern", "master", "node", "store", "lab") for file in (ROOT / package).rglob("*.py")
+        file
+        for package in ("kybern", "master", "node", "store", "cli", "lab")
+        for file in (ROOT / package).rglob("*.py")
     )
     keeping = [file for file in files if "msgspec" in (text := file.read_text()) and kept(ast.parse(text)) & guarded]
     assert keeping == [ROOT / "kybern/process/decoding.py"]

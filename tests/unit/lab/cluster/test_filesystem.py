@@ -49,6 +49,6 @@ def test_a_missing_program_is_not_blamed_on_the_kernel(
 
 def test_hosts_share_the_code_of_every_daemon() -> None:
     # Through an overlay, a daemon that starts again would still see a file that git or an editor has replaced.
-    for package in ("kybern", "master", "node", "store"):
+    for package in ("kybern", "master", "node", "store", "cli"):
         folder = Path(importlib.import_module(package).__path__[0]).resolve()
         assert folder.parent in filesystem.shared_folders()

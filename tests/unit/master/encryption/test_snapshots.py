@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin import saved_keys
-from kybern.admin.saved_keys import Keys
-from kybern.admin.store import snapshot_keys
+from cli.cluster.store import snapshot_keys
+from cli.shared import saved_keys
+from cli.shared.saved_keys import Keys
 from kybern.client.encrypted import Keyring, MasterKeyring
 from kybern.config.encryption import for_secrets, new_key
 from kybern.errors import UserError

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from cli.main import run
 from kybern.bootstrap import bundles
 from kybern.bootstrap.cluster_file import ClusterFile
-from kybern.cli.main import run
 from master.joining.claims import address_refusal, name_refusal, renewal_refusal
 
 MASTER, ENDPOINT, N1, FREE = "192.0.2.10", "192.0.2.100", "192.0.2.1", "192.0.2.7"

@@ -18,9 +18,9 @@ from kybern.api.types import Deployment, Node, Object, Pod, Secret
 from kybern.api.wellknown import ANNOTATION_HELM_RELEASE, LABEL_COMPOSE_PROJECT, NODE_CERTIFICATE_EXPIRES
 from kybern.config.models import Cluster
 from kybern.explain import calendar
-from kybern.explain.cluster_state import AnyObject
 from kybern.explain.control_plane import Certificate, ControlPlane, MasterReport
 from kybern.findings import Finding, Next
+from master.explain.cluster_state import AnyObject
 from master.rest.checklist.facts import Facts, Unknown
 from master.rest.checklist.points import evaluate
 from tests.manual import ROOT

@@ -11,7 +11,7 @@ from kybern.api.records.backups.volume_backups import LAST_BACKUP, SCHEDULE, Las
 from kybern.api.records.record_json import encode
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.config.models import VolumeBackup
-from kybern.explain.cluster_state import AnyObject
+from master.explain.cluster_state import AnyObject
 from master.rest.summaries import addresses, applications, volumes
 from master.rest.summaries.workloads import Workload
 

@@ -6,10 +6,10 @@ from ipaddress import IPv4Address, IPv4Interface
 import pytest
 import yaml
 
+from cli.main import run
 from kybern.api import errors
 from kybern.bootstrap import membership
 from kybern.bootstrap.cluster_file import Layout
-from kybern.cli.main import run
 from kybern.client.fake import FakeClient
 from kybern.clock import LoopClock, run_virtual
 from kybern.pki import utc_now

@@ -6,8 +6,8 @@ import pytest
 
 from kybern.api import errors, resources
 from kybern.config import settings
-from kybern.explain.kinds.containers import configuration
 from kybern.findings import Ref
+from master.explain.kinds.containers import configuration
 from node.volumes.manager import VolumeManager
 from tests.unit.node.agent.bench import container, pod, scenario
 

@@ -12,7 +12,7 @@ import pytest
 
 from kybern.api.types import Node, Pod
 from kybern.config.rules.thresholds import MEMORY, Threshold
-from kybern.explain.kinds.nodes import node_health
+from master.explain.kinds.nodes import node_health
 from node.agent.eviction.manager import PodUsage, node_message
 from node.health import growth, shared
 from node.runtime.interface import Container, ContainerState, PodIdentity

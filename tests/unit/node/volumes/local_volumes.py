@@ -9,9 +9,9 @@ from typing import Any
 from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, SELECTED_NODE
 from kybern.api.records.nodes.volume_faults import fault_of
-from kybern.explain import faults_in_messages
-from kybern.explain.kinds.volumes import finding_of
 from kybern.findings import Finding
+from master.explain import faults_in_messages
+from master.explain.kinds.volumes import finding_of
 from tests.unit.node.agent.bench import Bench, container
 from tests.unit.node.volumes.reclaimable import volume
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from kybern.admin.volumes.promotion import promoted
+from cli.data.volumes.promotion import promoted
 from kybern.api import resources, wellknown
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
@@ -14,7 +14,7 @@ from kybern.api.kinds.storage import STORAGE_CLASSES
 from kybern.api.records import replication
 from kybern.api.records.record_json import encode
 from kybern.config.models import Cluster
-from kybern.explain.kinds.replication import findings
+from kybern.explain.replication import findings
 from kybern.findings import Ref
 from master.apiserver.bootstrap.default_classes import classes
 from node.volumes.replicated.drbd import Endpoints

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from kybern.api.records.replication import DEVICE_HANGS, DISK_HANGS, Fault, Policy, Replication, Standing
-from kybern.explain.kinds.replication import findings
+from kybern.explain.replication import findings
 from node.health import copies
 from tests.unit.node.volumes.replicated_site import CLAIM, Site
 from tests.virtual_time import virtual

@@ -11,11 +11,11 @@ from kybern.api.records.replication import Policy, Replication, Standing
 from kybern.api.validation import storage
 from kybern.clock import SystemClock
 from kybern.explain import model
-from kybern.explain.dispatch import with_reported
-from kybern.explain.kinds.replication import findings
 from kybern.explain.model import Explanation, State
+from kybern.explain.replication import findings
 from kybern.findings import Finding, Next, Ref
 from kybern.formats.trash import Removal
+from master.explain.dispatch import with_reported
 from node.backup import directories
 from node.health import volumes
 from node.volumes.replicated import drbd

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
-from kybern.explain.kinds.volumes import finding_of
+from master.explain.kinds.volumes import finding_of
 from node.agent.metrics import AgentMetrics
 from node.volumes.csi import CsiVolumeSpec, supports_fs_group
 from node.volumes.fs.mounts import LinuxMounter

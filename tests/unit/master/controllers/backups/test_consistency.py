@@ -9,8 +9,8 @@ from kybern.api.records.backups import volume_backups
 from kybern.backups import marks
 from kybern.clock import run_virtual
 from kybern.config.models import Cluster
-from kybern.explain.cluster_state import AnyObject
-from kybern.explain.kinds import backups
+from master.explain.cluster_state import AnyObject
+from master.explain.kinds import backups
 from tests.unit.master.controllers.backups.rig import CLAIM, Rig, Step
 
 LOG = "log-db-0"

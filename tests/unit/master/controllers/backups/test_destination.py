@@ -18,11 +18,11 @@ from kybern.backups import keys, marks, schedule
 from kybern.backups.keys import SYSTEM, Password
 from kybern.backups.repository import LOCK_TIMEOUT
 from kybern.clock import run_virtual
-from kybern.explain.cluster_state import AnyObject
-from kybern.explain.kinds.backups import findings
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups.maintenance import due_times
 from master.controllers.backups.turns import SLICE, NodeTurns
+from master.explain.cluster_state import AnyObject
+from master.explain.kinds.backups import findings
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.master.controllers.backups.databases import with_database
 from tests.unit.master.controllers.backups.rig import CLAIM, MASTER, FakeRepository, Rig, Step

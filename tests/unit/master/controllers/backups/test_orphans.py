@@ -18,10 +18,10 @@ from kybern.api.records.record_json import encode
 from kybern.backups import marks
 from kybern.backups.keys import SYSTEM
 from kybern.config.models import KEEP_LEFTOVERS
-from kybern.explain.cluster_state import AnyObject
-from kybern.explain.kinds.backups import findings
 from master.controllers.backups import leftovers
 from master.controllers.backups.gate import PurgeGate
+from master.explain.cluster_state import AnyObject
+from master.explain.kinds.backups import findings
 from tests.jumping_clock import JumpingClock
 from tests.unit.master import cluster
 from tests.unit.master.cluster import NAMESPACE

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from kybern.admin.fleet.upgrades.upgrade_conditions import OF_OBJECTS
+from cli.cluster.fleet.upgrades.upgrade_conditions import OF_OBJECTS
 from kybern.api import resources
 from kybern.api.records.nodes.node_network import ANNOTATION, NodeNetwork
 from kybern.api.types import Node

@@ -1,0 +1,175 @@
+"""`.env` files, and `${VARIABLES}` in the values of a Compose file."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from cli.compose.errors import ComposeError
+from cli.compose.load import yaml_tags
+from cli.compose.load.yaml_tags import Override
+
+_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_PLAIN = re.compile(r"[^${}]+")
+# What Compose takes for a statement of a `.env` file. A quoted value may span lines.
+_COMMENTS = re.compile(r"(?:\s+|#[^\n]*)*")
+_STATEMENT = re.compile(
+    r"""(?:export[^\S\n]+)?(?P<name>[\w.\[\]-]+)[^\S\n]*(?:$|[=:][^\S\n]*(?:"""
+    r"""'(?P<single>(?:\\.|[^'\\])*)'|"(?P<double>(?:\\.|[^"\\])*)"|(?P<plain>[^'"\n][^\n]*|$)))""",
+    re.DOTALL | re.MULTILINE,
+)
+_ESCAPES = {**dict(zip("abfnrtv", "\a\b\f\n\r\t\v", strict=True)), "$": "$$", '"': '"', "\\": "\\"}
+_OPERATOR = re.compile(r":?[-?+]")
+
+
+class Variables:
+    """Values for `$NAME`. Tracks the names that are unset, and the texts that have got a value."""
+
+    def __init__(self, values: Mapping[str, str]) -> None:
+        self.values = values
+        self.missing: dict[str, None] = {}
+        # As `Project.interpolated`.
+        self.interpolated: dict[tuple[str, str], str] = {}
+
+    def fill(self, value: Any, path: str, keys: tuple[str, ...] = ()) -> Any:
+        """Interpolate variables in a value, leaving keys unchanged. `keys` are those that lead to it in its file.
+
+        Raises:
+            ComposeError: for a stray `$`, and for `${NAME:?text}` when there is no such variable.
+        """
+        if isinstance(value, str):
+            return self._noted(value, path, keys) if "$" in value else value
+        if isinstance(value, dict):
+            return {k: self.fill(v, f"{path}.{k}" if path else k, (*keys, k)) for k, v in value.items()}
+        if isinstance(value, list):
+            return [self.fill(v, f"{path}[{n}]", keys) for n, v in enumerate(value)]
+        if isinstance(value, Override):
+            return Override(self.fill(value.value, path, keys))
+        return value
+
+    def _noted(self, template: str, path: str, keys: tuple[str, ...]) -> str:
+        text, written = self.text(template, path), template.replace("$$", "$")
+        if text != written:
+            field = "".join(keys[2:3] if keys[:1] == ("services",) else keys[:1])
+            self.interpolated[field, text] = written
+            # Labels may be written as a list of NAME=VALUE.
+            if keys[-1:] == ("labels",):
+                self.interpolated[field, text.partition("=")[2]] = written
+        return text
+
+    def text(self, template: str, path: str) -> str:
+        """Interpolate one string."""
+        result, position = _Template(template, path, self._find).read(0, "")
+        return result if position == len(template) else result + template[position:]
+
+    def _find(self, name: str, operator: str, word: Callable[[], str], path: str) -> str:
+        value = self.values.get(name)
+        is_set = bool(value) if operator.startswith(":") else value is not None
+        match operator[-1:]:
+            case "-":
+                return value or "" if is_set else word()
+            case "+":
+                return word() if is_set else ""
+            case "?" if not is_set:
+                message = word() or "it is not set"
+                raise ComposeError(
+                    f"{path}: the variable {name} is required: {message}", f"set {name}, or add it to .env"
+                )
+        if value is None:
+            self.missing[name] = None
+        return value or ""
+
+
+class _Template:
+    """A string with variables, which may be nested in defaults."""
+
+    def __init__(self, template: str, path: str, find: Callable[[str, str, Callable[[], str], str], str]) -> None:
+        self._template = template
+        self._path = path
+        self._find = find
+
+    def read(self, position: int, end: str) -> tuple[str, int]:
+        """Interpolate from `position` up to the character `end`, or to the end. Returns the text and that position."""
+        template, parts, depth = self._template, [], 0
+        while position < len(template) and (depth or template[position] != end):
+            if template.startswith("$$", position):
+                part, position = "$", position + 2
+            elif template[position] == "$":
+                part, position = self._variable(position + 1)
+            else:
+                plain = _PLAIN.match(template, position)
+                part = plain[0] if plain else template[position]
+                position += len(part)
+                # A default may hold braces in pairs.
+                depth = max(depth + {"{": 1, "}": -1}.get(part, 0), 0)
+            parts.append(part)
+        return "".join(parts), position
+
+    def _variable(self, position: int) -> tuple[str, int]:
+        braced = self._template.startswith("{", position)
+        name = _NAME.match(self._template, position + 1 if braced else position)
+        # A `$` that no name follows is literal, as in `^a+$` and `$(date)`.
+        if name is None and not braced:
+            return "$", position
+        if name is None:
+            raise ComposeError(f"{self._path}: {self._template!r} has a stray $", "write $$ for the character $")
+        position = name.end()
+        if not braced:
+            return self._find(name[0], "", str, self._path), position
+        operator = _OPERATOR.match(self._template, position)
+        word = ""
+        if operator is not None:
+            start = operator.end()
+            # Find the end of the default without looking variables up, since an unused default must not report errors.
+            silent = _Template(self._template, self._path, lambda *_: "")
+            _, position = silent.read(start, "}")
+            word = self._template[start:position]
+        if not self._template.startswith("}", position):
+            raise ComposeError(f"{self._path}: {self._template!r} has a ${{ without its }}")
+        inner = _Template(word, self._path, self._find)
+        value = self._find(name[0], operator[0] if operator else "", lambda: inner.read(0, "")[0], self._path)
+        return value, position + 1
+
+
+def env_file(path: Path, variables: Mapping[str, str], *, raw: bool = False) -> dict[str, str | None]:
+    """Return the variables of a `.env` file in order, with None for a name without `=`.
+
+    Its values may refer to `variables`. Raises ComposeError if the file cannot be read, or a line is not of the form
+    NAME=VALUE.
+    """
+    content = yaml_tags.read(path).replace("\r\n", "\n")
+    # Otherwise, a file whose lines end in CR would be one comment or one value.
+    if "\n" not in content:
+        content = content.replace("\r", "\n")
+    result: dict[str, str | None] = {}
+    if raw:
+        lines = (line.lstrip() for line in content.splitlines() if line.strip() and not line.lstrip().startswith("#"))
+        return {name: value if sign else None for name, sign, value in (line.partition("=") for line in lines)}
+    position = 0
+    while (comments := _COMMENTS.match(content, position)) and (position := comments.end()) < len(content):
+        statement = _STATEMENT.match(content, position)
+        if statement is None:
+            # Report only the line's number, because the line may hold a password.
+            line = content.count("\n", 0, position) + 1
+            raise ComposeError(f"{path}, line {line} is not of the form NAME=VALUE, or a quotation is not closed")
+        set_here = {k: v for k, v in result.items() if v is not None}
+        value = _value(statement, Variables({**set_here, **variables}), f"{path}, {statement['name']}")
+        if value is not None or statement["name"] not in result or statement["name"] in variables:
+            result[statement["name"]] = value
+        position = statement.end()
+    return result
+
+
+def _value(statement: re.Match[str], variables: Variables, path: str) -> str | None:
+    if statement["single"] is not None:
+        return re.sub(r"\\(.)", lambda escape: "'" if escape[1] == "'" else escape[0], statement["single"], flags=re.S)
+    if statement["double"] is not None:
+        return variables.text(re.sub(r"\\(0[0-3][0-7]{2}|.)", _unescape, statement["double"]), path)
+    plain = statement["plain"]
+    return None if plain is None else variables.text(plain.partition(" #")[0].rstrip(), path)
+
+
+def _unescape(escape: re.Match[str]) -> str:
+    return chr(int(escape[1], 8)) if len(escape[1]) > 1 else _ESCAPES.get(escape[1], escape[0])

@@ -1,0 +1,191 @@
+"""Plans `stop`, `start` and `restart`, and the stops and starts within other plans.
+
+`verbs/lifecycle.py` calls the first three functions, which work on the workloads that the cluster has and apply no
+edit of the Compose file. A service stops before those that it depends on, and starts after them. A workload has *ended*
+if it is a Job that has completed or failed, or a service that has done its work and exited. Such a workload runs again
+only if the command names it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+from cli.compose.cluster import shutdown
+from cli.compose.cluster.objects import (
+    CLAIM,
+    WORKLOADS,
+    ObjectName,
+    images_of,
+    name_of,
+    replicas_of,
+    service_of,
+)
+from cli.compose.cluster.rollout import pending
+from cli.compose.cluster.state import State
+from cli.compose.convert.conversion import COMPLETED, HEALTHY
+from cli.compose.draft.same_service import is_legacy
+from cli.compose.execute.base import Operation, Plan, Tell
+from cli.compose.execute.objects import Apply, AwaitGone, Delete, Mark
+from cli.compose.execute.pods import (
+    AwaitHealthy,
+    AwaitStopped,
+    EndOneOffs,
+    ReplaceFinishedPods,
+    RequireStopped,
+    Start,
+    Stop,
+)
+from cli.compose.mounted import Kind, locations_of
+from cli.compose.observe.dry_runs import Action, Step
+from cli.compose.ownership import Document
+from cli.compose.plan import rollback_point
+from cli.compose.plan.guards import moved_out
+from cli.compose.plan.sequence import Operations
+from cli.shared.reporting import warning
+from cli.shared.writers import is_stopped, replicas_before
+from kybern.api.records.compose import finished_pods
+from kybern.api.records.import_marks import MOVED_OUT, RENAMED_TO
+from kybern.claims.users import has_ended
+from kybern.errors import UserError
+from kybern.formatting import several
+
+
+def plan_stop(state: State, names: Collection[ObjectName], grace: int | None, *, has_recovered: bool = False) -> Plan:
+    """Plan the stop of workloads. Raises UserError if that would lose data."""
+    running = [state.owned[name] for name in names if not has_ended(state.owned[name])]
+    # Stored (0.2.0): it gave an image's VOLUME no claim, so a database may have its files only in its container.
+    if old := [name_of(each)[1] for each in running if is_legacy(each) and not is_stopped(each)]:
+        problem = f"nothing was stopped: {several(old)} may have data that is only in the running container"
+        raise UserError(problem, "`kybern compose up -d` finds that out, and says how to keep it")
+    operations = Operations(state, has_recovered=has_recovered)
+    operations.add(*stop_in_order("", state, names, grace))
+    operations.add(RequireStopped("", "not all services are known to have stopped"))
+    return Plan(operations.all)
+
+
+def plan_start(
+    state: State, names: Sequence[ObjectName], again: Collection[ObjectName], moved: Collection[str], *, wait: bool
+) -> Plan:
+    """Plan the start of workloads. Raises UserError.
+
+    Those in `again` are tasks that have ended and are to run again. `moved` has the image tags that were pushed again,
+    as `cluster_images.moved_tags` returns them.
+    """
+    starting = [name for name in names if name in again or _awaits_start(state.owned[name])]
+    operations = [*_before_new_pods(state, starting, moved), *_start(state, names, again, is_restart=False)]
+    if wait:
+        operations.append(AwaitHealthy("--wait", names))
+    return Plan(operations)
+
+
+def plan_restart(
+    state: State, names: Sequence[ObjectName], again: Collection[ObjectName], moved: Collection[str], grace: int | None
+) -> Plan:
+    """Plan to stop workloads and start them again. The arguments are as for `plan_start`. Raises UserError."""
+    operations = Operations(state)
+    operations.add(*_before_new_pods(state, names, moved), *plan_stop(state, names, grace).operations)
+    operations.add(*_start(state, names, again, is_restart=True))
+    if names:
+        operations.tell("A restart makes new containers, so files outside of volumes are discarded.")
+    mounts = (item for name in names for item in locations_of(state.owned[name]).items())
+    if copied := [name for name, places in mounts if any(place.kind is Kind.FILES for place in places.values())]:
+        operations.tell(f"The mounted files of {several(copied)} are copies; `kybern compose up -d` renews them.")
+    return Plan(operations.all)
+
+
+def stop_in_order(cause: str, state: State, names: Collection[ObjectName], grace: int | None) -> Iterator[Operation]:
+    """Yield the operations that stop the workloads' CronJobs, and then the workloads, dependents first."""
+    if tasks := [state.owned[name] for name in shutdown.tasks_of(state, names)]:
+        yield from (Stop("its service stops", task) for task in tasks)
+        yield EndOneOffs("their service stops", "scheduled tasks", set(filter(None, map(service_of, tasks))), grace)
+    running = [name for name in names if not has_ended(state.owned[name])]
+    for group in shutdown.in_stop_order(running, shutdown.dependencies(state)):
+        for name in group:
+            if not is_stopped(state.owned[name]):
+                yield Stop(cause, state.owned[name])
+        yield AwaitStopped(cause, group, grace)
+
+
+def await_dependencies(
+    name: ObjectName, after: Mapping[str, str], by_service: Mapping[str, ObjectName]
+) -> Iterator[Operation]:
+    """Yield the waits for a workload's dependencies that are in `by_service`. `service_started` needs no wait."""
+    for condition in (HEALTHY, COMPLETED):
+        if awaited := [workload for service, workload in by_service.items() if after.get(service) == condition]:
+            yield AwaitHealthy(f"{name[1]} depends on that", awaited, name[1], to_complete=condition == COMPLETED)
+
+
+def restart_finished_replicas(workload: Document) -> Iterator[Operation]:
+    """Yield the operation that replaces a server's replicas that have exited with 0, if it may have any.
+
+    A workload is scaled to 0 only once all of its replicas have exited, so scaling it up does not restart a single one.
+    """
+    serves = finished_pods.SERVES in workload["metadata"].get("annotations", {})
+    if serves and (replicas_of(workload) or 0) > 1 and pending(workload):
+        yield ReplaceFinishedPods("a server's replica may have exited", name_of(workload))
+
+
+def delete_and_wait(cause: str, name: ObjectName) -> Iterator[Operation]:
+    """Yield the operations that delete an object and wait until it is gone, so that it can be created again."""
+    yield Delete(cause, name, after_pods=name[0] in WORKLOADS, is_silent=True)
+    yield AwaitGone("its successor has the same name", name)
+
+
+def forget_move_out(claims: Iterable[str]) -> Iterator[Operation]:
+    """Yield the operations that remove from claims the annotations left by `move-out` or a rename of the project."""
+    for claim in claims:
+        yield Mark(
+            "services continue with this copy", (CLAIM, claim), "annotations", {MOVED_OUT: None, RENAMED_TO: None}
+        )
+
+
+def _before_new_pods(state: State, names: Collection[ObjectName], moved: Collection[str]) -> Iterator[Operation]:
+    """Yield a backup for the services whose image tag was pushed again, since their new pods get a new image."""
+    images = images_of(state.owned[name] for name in names)
+    services = [service for service, image in images.items() if image in moved]
+    if services and (revision := state.history.current.revision):
+        project = revision.as_project(state.project, state.namespace)
+        yield from rollback_point.back_up(project, services, state, is_required=False)
+
+
+def _start(
+    state: State, names: Collection[ObjectName], again: Collection[ObjectName], *, is_restart: bool
+) -> Iterator[Operation]:
+    if stale := moved_out.stale_claims(state, [state.owned[name] for name in names]):
+        yield Tell("", warning(moved_out.warning(state, stale)))
+        yield from forget_move_out(stale)
+    after = shutdown.dependencies(state)
+    groups = reversed(shutdown.in_stop_order(names, after))
+    for number, name in ((number, name) for number, group in enumerate(groups) for name in group):
+        workload = state.owned[name]
+        is_over = has_ended(workload)
+        is_due = name in again if is_over else is_restart or is_stopped(workload)
+        if not is_due:
+            yield from restart_finished_replicas(workload)
+            continue
+        if not is_restart:
+            yield from await_dependencies(name, after.get(name[1], {}), {each[1]: each for each in names})
+        if is_over and name[0] == "Job":
+            yield from _run_again(state, name)
+        else:
+            yield Start("", name, _replicas(state, name), workload=workload, peers=f"starts {number}")
+    for name in shutdown.tasks_of(state, names):
+        if is_restart or is_stopped(state.owned[name]):
+            yield Start("its service starts", name, is_silent=True, workload=state.owned[name])
+
+
+def _awaits_start(workload: Document) -> bool:
+    return is_stopped(workload) and not has_ended(workload)
+
+
+def _replicas(state: State, name: ObjectName) -> int | None:
+    workload, applied = state.owned[name], state.last_manifests.get(name)
+    return replicas_of(workload) or replicas_before(workload) or (replicas_of(applied) if applied else 1)
+
+
+def _run_again(state: State, name: ObjectName) -> Iterator[Operation]:
+    if name not in state.last_manifests:
+        hint = f"`kybern compose up -d --force-recreate {name[1]}` runs it"
+        raise UserError(f"{name[1]} has ended, and the last apply has no record of it", hint)
+    yield from delete_and_wait("it has ended", name)
+    yield Apply("the command names it", state.last_manifests[name], Step(Action.RUN_AGAIN))

@@ -1,0 +1,189 @@
+"""`stop`, `start`, `restart`, `rm` and `down`. All raise StatusError and UserError.
+
+Each method takes the project's lock through a `Session`, checks that the Compose file is not that of another project
+with the same name, reads the project's objects, and runs a plan from `plan/lifecycle.py` or `plan/down.py`. A `Scope`
+has the services that the user has named, and the Compose file if there is one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from cli.compose import naming
+from cli.compose.cluster import shutdown
+from cli.compose.cluster.objects import ObjectName, ProjectClient, images_of, name_of
+from cli.compose.cluster.state import State, read_state
+from cli.compose.execute.base import Plan, Tell
+from cli.compose.execute.session import Session
+from cli.compose.images import cluster_images
+from cli.compose.load.project import Project
+from cli.compose.notes import Output, require_no_blockers
+from cli.compose.observe.observation import has_recovered, judge_release
+from cli.compose.ownership import is_applied
+from cli.compose.plan import deletions
+from cli.compose.plan.down import DownOptions, plan_down, plan_removal
+from cli.compose.plan.guards import deleted_claims
+from cli.compose.plan.lifecycle import plan_restart, plan_start, plan_stop
+from cli.compose.verbs import service_selection
+from cli.compose.verbs.namesakes import check_origin
+from cli.compose.verbs.scope import Scope
+from cli.shared.reporting import warning
+from cli.shared.writers import is_stopped
+from kybern.api.errors import Reason, StatusError
+from kybern.claims import fact_reader
+from kybern.claims.users import has_ended
+from kybern.errors import UserError
+from kybern.formatting import several
+
+__all__ = ["Lifecycle", "Scope", "stop_within"]
+
+
+class Lifecycle:
+    """Stops, starts and removes the services that the cluster has. It never applies an edit of the Compose file."""
+
+    def __init__(self, client: ProjectClient, output: Output, timeout: float = 300.0, *, dry_run: bool = False) -> None:
+        self._output = output
+        self._session = partial(Session, client, output, timeout=timeout, dry_run=dry_run)
+
+    async def stop(self, scope: Scope, grace: int | None = None) -> None:
+        """Stop services, each after those that depend on it. `grace` shortens their grace periods."""
+        async with self._session(scope.command("stop")) as session:
+            await check_origin(session, scope.project)
+            await stop_within(session, scope, grace)
+
+    async def start(self, scope: Scope, *, wait: bool = False) -> None:
+        """Start stopped services with their dependencies. A task that has ended runs again only if it is named."""
+        session = self._session(scope.command("start"))
+        async with session.reading(read_state) as state:
+            await check_origin(session, scope.project)
+            if not state.workloads:
+                raise UserError(f"{state.project} has no container to start", "`kybern compose up -d` creates them")
+            chosen, after = self._existing(scope, state), shutdown.dependencies(state)
+            # The file also knows the dependencies of a service that was never created.
+            written = service_selection.with_dependencies(scope.project, scope.names) if scope.project else ()
+            wanted = (*(name for _, name in chosen), *map(naming.label, written))
+            needed = service_selection.reachable(wanted, lambda name: after.get(name, ()))
+            names = [name_of(workload) for workload in state.workloads if name_of(workload)[1] in needed]
+            moved = await cluster_images.moved_tags(session.client, state.workloads)
+            plan = plan_start(state, names, chosen if scope.names else (), moved, wait=wait)
+            await session.execute(plan, state, is_last=True)
+
+    async def restart(self, scope: Scope, grace: int | None = None, *, dependents: bool = True) -> None:
+        """Stop services, and start them with new containers; also the `dependents` that have `restart: true`."""
+        session = self._session(scope.command("restart", *_given({"--no-deps": not dependents})))
+        async with session.reading(read_state) as state:
+            await check_origin(session, scope.project)
+            names = self._existing(scope, state)
+            if dependents and scope.names and scope.project is not None:
+                names = Scope(service_selection.with_restarted(scope.project, scope.names), scope.project).workloads(
+                    state
+                )
+            require_no_blockers(deleted_claims.notes(state, [state.owned[name] for name in names]), strict=False)
+            moved = await cluster_images.moved_tags(session.client, state.workloads)
+            plan = plan_restart(state, names, names if scope.names else (), moved, grace)
+            await session.execute(plan, state, is_last=True)
+
+    async def down(
+        self, scope: Scope, *, volumes: bool, orphans: bool, grace: int | None = None, all_data: bool = False
+    ) -> None:
+        """Remove services and those that depend on them; or the whole project, if no service would be left."""
+        options = DownOptions(volumes, all_data, grace)
+        flags = _given({"--volumes": volumes, "--all-data": all_data, "--remove-orphans": orphans})
+        async with self._session(scope.command("down", *flags)) as session:
+            await check_origin(session, scope.project, deletes_data=volumes)
+            state = await _read_judged_state(session)
+            names = _workloads_to_remove(scope, state, orphans=orphans)
+            left = sorted(name_of(each)[1] for each in state.workloads if name_of(each) not in names)
+            if not left and not scope.names:
+                await session.execute(await _plan_down(session.client, state, scope.project, options), state)
+                return
+            await session.execute(await _plan_removal(session.client, state, names, options, scope.names), state)
+        if not scope.names:
+            self._output.line(
+                f"Still there, with their volumes: {several(left)}. Their profile is not active, or they are no "
+                "longer in the file. `kybern compose --profile '*' down --remove-orphans` removes everything."
+            )
+
+    async def remove(self, scope: Scope, *, stop: bool = False) -> None:
+        """Remove those services of the scope that are stopped or have ended. Unlike `down`, leave their dependents."""
+        async with self._session(scope.command("rm", *_given({"--stop": stop}))) as session:
+            await check_origin(session, scope.project)
+            state = await _read_judged_state(session)
+            chosen = (state.owned[name] for name in scope.to_remove(state))
+            names = [name_of(each) for each in chosen if stop or is_stopped(each) or has_ended(each)]
+            stops = plan_stop(state, names, None).operations if stop else ()
+            plan = Plan([Tell("", "No service is stopped.")])
+            if names or scope.removed(state):
+                plan = await _plan_removal(session.client, state, names, DownOptions(), scope.removed(state))
+            await session.execute(Plan([*stops, *plan.operations]), state)
+
+    def _existing(self, scope: Scope, state: State) -> list[ObjectName]:
+        present = images_of(state.workloads)
+        # Docker Compose also skips a named service that has no container, and succeeds.
+        for name in (name for name in scope.names if naming.label(name) not in present):
+            self._output.line(warning(f"{name} has no container; `kybern compose up -d {name}` creates it"))
+        return scope.workloads(state)
+
+
+async def stop_within(session: Session, scope: Scope, grace: int | None = None) -> None:
+    """Stop services as `Lifecycle.stop` does, within a session that already holds the lock."""
+    state = await _read_judged_state(session)
+    recovered = await has_recovered(session.client, state)
+    await session.execute(plan_stop(state, scope.workloads(state), grace, has_recovered=recovered), state)
+
+
+async def _read_judged_state(session: Session) -> State:
+    """Read the project, and find out whether its last deploy has never worked, while that deploy's pods still exist."""
+    return await judge_release(session.client, await read_state(session.client), session.lock.journal)
+
+
+def _given(flags: Mapping[str, bool]) -> list[str]:
+    return [flag for flag, is_given in flags.items() if is_given]
+
+
+def _workloads_to_remove(scope: Scope, state: State, *, orphans: bool) -> list[ObjectName]:
+    """Return the workloads that `down` removes: the scope's, their dependents, and the `orphans` if asked for."""
+    chosen = {name for _, name in scope.to_remove(state)}
+    if scope.names:
+        chosen = set(service_selection.with_dependents(shutdown.dependencies(state), chosen))
+    present = list(map(name_of, state.workloads))
+    if orphans and scope.project is not None:
+        known = set(map(naming.label, (*scope.project.services, *scope.project.inactive)))
+        chosen |= {name for _, name in present if name not in known}
+    return [name for name in present if name[1] in chosen]
+
+
+async def _plan_down(client: ProjectClient, state: State, project: Project | None, options: DownOptions) -> Plan:
+    deletion = deletions.plan_deletion(
+        state.project,
+        state.owned,
+        volumes=options.volumes,
+        project=project,
+        facts=await fact_reader.gather_live(client.api, client.namespace) if state.owned else None,
+        all_data=options.all_data,
+    )
+    if deletion.keeps_data:
+        recovered = await has_recovered(client, state)
+        return plan_down(state, deletion, options, owns_namespace=False, has_recovered=recovered)
+    try:
+        namespace = await client.find(("Namespace", client.namespace))
+    except StatusError as error:
+        # A role within the namespace need not cover the namespace itself.
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        namespace = None
+    owns_namespace = namespace is not None and is_applied(namespace, client.project)
+    return plan_down(state, deletion, options, owns_namespace=owns_namespace)
+
+
+async def _plan_removal(
+    client: ProjectClient, state: State, names: Sequence[ObjectName], options: DownOptions, named: Sequence[str] = ()
+) -> Plan:
+    services = set(images_of(state.owned[name] for name in names))
+    facts = await fact_reader.gather_live(client.api, client.namespace)
+    facts = shutdown.without_one_offs(facts, await shutdown.one_offs(client, services))
+    deletion = deletions.plan_service_deletion(
+        state, names, facts, volumes=options.volumes, all_data=options.all_data, named=named
+    )
+    return plan_removal(state, deletion, services, options, has_recovered=await has_recovered(client, state))

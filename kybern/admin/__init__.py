@@ -1,1 +1,0 @@
-"""The logic that only commands use. `kybern.cli` parses and prints; daemons may import neither package."""

@@ -1,5 +1,0 @@
-"""`kybern backup`: the group of all commands about backups. `kybern.cli.catalog` lists their modules."""
-
-import typer
-
-backup = typer.Typer(help="Manage the backups of the cluster and its volumes.", no_args_is_help=True)

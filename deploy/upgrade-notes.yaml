@@ -53,7 +53,7 @@ before-0.7:
       its pod range, and hosts see another node's pods as that node
     check: [auto-transport, private-wireguard-nodes]
   - id: compose-projects-are-apart
-    if: pods outside a Compose project that connect to its unpublished ports
+    if: pods outside a Compose project that connect to it by a name or a cluster IP
     do: run `kubectl label namespace CLIENT reaches.kybern.io/PROJECT=true`, with the namespaces of both
     else: '[they are kept out](../compose-networks.md#isolation), as under Docker'
     check: [compose-outside-users]

@@ -163,6 +163,7 @@ class NetworkStack:
             clock,
             settings.ipv6,
             self._problems,
+            services=settings.services,
             node=settings.node,
             by_cni=settings.by_cni,
             dns=settings.dns,

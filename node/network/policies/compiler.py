@@ -18,7 +18,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from ipaddress import IPv4Address, IPv6Address, summarize_address_range
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, summarize_address_range
 from typing import Generic, TypeVar
 
 from kybern.api.records.compose.docker_network import ADMIT_NODES, asks_for
@@ -65,6 +65,7 @@ MAX_ELEMENTS = 50_000
 MAX_STEPS = 2_000_000
 # Reading one item of a policy takes as long as this many steps.
 _STEPS_PER_ITEM = 10
+EVERYWHERE = IPv4Network("0.0.0.0/0")
 # Longer lists of ranges go into a set, which rules share.
 _MAX_INLINE_RANGES = 4
 _ADDRESSES_AND_PORTS = "{ type ipv4_addr . inet_proto . inet_service; }"
@@ -121,6 +122,8 @@ class Cluster:
     gateways: Mapping[IPv4Address, IPv4Address] = field(default_factory=dict)
     # The nodes whose proxies count as pods. None do under a CNI plugin, which may give a proxy's address to a pod.
     nodes: Collection[PolicyNode] = ()
+    # The range of the cluster IPs of IPv4.
+    services: IPv4Network = EVERYWHERE
 
 
 @dataclass(frozen=True)
@@ -311,6 +314,10 @@ class _Compiler:
 
     def _peer_matches(self, namespace: str, direction: str, rule: Rule) -> list[str]:
         """Alternatives that match the rule's peers; an empty text matches everybody."""
+        if rule.from_outside:
+            # A pod of another node that has connected to such an address arrives masqueraded as its node.
+            translated = f"ct status dnat ct original ip daddr != {(self._cluster.ipv6 or self._cluster).services}"
+            return [*self._peer_matches(namespace, direction, self._no_pods_rule), translated]
         ranges = rule.ranges[self._version]
         if rule.any_peer or (ranges and ranges[0] == (0, (1 << (32 if self._version == 4 else 128)) - 1)):
             return [""]

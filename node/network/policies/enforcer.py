@@ -32,7 +32,15 @@ from node.network.linux.nft import NOTHING, RulesetFragment, Table
 from node.network.linux.nft_ipv6 import in_ipv6
 from node.network.local_pods import LocalPods
 from node.network.policies import sandboxes
-from node.network.policies.compiler import BASE_RULES, HOOKS, POLICY_TABLE, Cluster, PolicyPod, compile_policies
+from node.network.policies.compiler import (
+    BASE_RULES,
+    EVERYWHERE,
+    HOOKS,
+    POLICY_TABLE,
+    Cluster,
+    PolicyPod,
+    compile_policies,
+)
 from node.network.policies.parser import ParsedPolicy
 from node.network.policies.pods import PEER_PODS, PeerPod, of_local, of_peer
 from node.network.policies.proxy_identity import PolicyNode, listeners_of
@@ -76,11 +84,13 @@ class PolicyEnforcer:
         node: str = "",
         by_cni: bool = False,
         dns: IPv4Address | None = None,
+        services: IPv4Network = EVERYWHERE,
     ) -> None:
         """`ipv6` holds the IPv6 ranges of a dual-stack cluster, `node` is this node's name, `dns` the cluster DNS."""
         self._name = node
         self._by_cni = by_cni
         self._dns = dns
+        self._services = services
         self._ipv6 = ipv6
         self.loop = RuleSyncLoop("network policies", clock)
         self._tables: dict[Ipv6Ranges | None, Table] = {None: table}
@@ -253,7 +263,7 @@ class PolicyEnforcer:
         labels = {namespace.name: namespace.metadata.labels for namespace in self._informers.of(kinds.NAMESPACES).all()}
         nodes = list(self._nodes.values())
         gateways = {node.address: node.gateway for node in nodes}
-        return Cluster({}, labels, gateways=gateways, nodes=() if self._by_cni else nodes)
+        return Cluster({}, labels, gateways=gateways, nodes=() if self._by_cni else nodes, services=self._services)
 
     def _own_proxy(self) -> PolicyNode | None:
         """This node, if it has a proxy that counts as a pod."""

@@ -10,11 +10,11 @@ import json
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 
 from kybern.api import selectors
-from kybern.api.records.compose.docker_network import DEFAULT_POLICY, is_default_policy
+from kybern.api.records.compose.docker_network import DEFAULT_POLICY, FROM_OUTSIDE, asks_for, is_default_policy
 from kybern.api.selectors import Selector
 from kybern.api.syntax import ip
 from kybern.api.types.policies import EgressRule, IngressRule, IPBlock, NetworkPolicy, PolicyPort
@@ -49,6 +49,8 @@ class Rule:
     ports: Mapping[str, Sequence[Interval] | None]
     # Name and protocol.
     named_ports: frozenset[tuple[str, str]]
+    # Whether it admits the peers that `FROM_OUTSIDE` describes.
+    from_outside: bool = False
 
     def tcp_ports(self, numbers: Mapping[tuple[str, str], int]) -> list[Interval]:
         """The TCP ports that it allows at a pod whose named ports have these numbers."""
@@ -118,7 +120,10 @@ class ParsedPolicy:
         """
         spec = self.policy.spec
         written: dict[str, Sequence[IngressRule | EgressRule]] = {INGRESS: spec.ingress, EGRESS: spec.egress}
-        return {direction: [_rule(rule) for rule in written[direction]] for direction in self.directions}
+        rules = {direction: [_rule(rule) for rule in written[direction]] for direction in self.directions}
+        if INGRESS in rules and asks_for(self.policy, FROM_OUTSIDE):
+            rules[INGRESS] = [replace(rule, any_peer=False, from_outside=rule.any_peer) for rule in rules[INGRESS]]
+        return rules
 
 
 def deciding(isolating: Iterable[ParsedPolicy]) -> list[ParsedPolicy]:

@@ -47,7 +47,7 @@ def admission(policies: Sequence[ParsedPolicy], pod: PolicyPod, node: PolicyNode
     to_proxy: list[Interval] = []
     for policy, rule in _rules(isolating):
         ports = rule.tcp_ports(pod.port_numbers)
-        if rule.any_peer or _names(rule, own):
+        if rule.any_peer or rule.from_outside or _names(rule, own):
             to_node += ports
         elif _names(rule, gateway):
             to_gateway += ports

@@ -72,6 +72,10 @@ def test_projects_are_apart_and_what_is_asked_for_answers(cluster: Cluster, tmp_
         for service in ("on1", "on2"):
             assert all(reaches("blog", service, f"{node}:8098") for node in nodes)
             assert not any(reaches("blog", service, f"{name}.apart-shop:8080") for name in ("cache", "cache-stable-ip"))
+            # These ways would lead past the port's list of addresses.
+            assert not any(
+                reaches("blog", service, at) for at in ("web.apart-shop:8080", "web-published.apart-shop:8098")
+            )
         readable = cluster.kubectl("get", "all,configmaps,ingresses,events", "-n", "apart-shop", "-o", "json")
         assert "nodePort" not in readable
         assert "a vintage" not in readable

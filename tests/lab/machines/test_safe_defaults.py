@@ -178,7 +178,7 @@ def upgrade_under_load(laptop, site, wheel):
         commits = stack.enter_context(repeated(insert))
         shown(laptop, "kybern cluster upgrade")
         # The nodes change their paths, and the masters their objects, a moment after the command.
-        laptop("sleep 30")
+        laptop.wait_until("kubectl get namespace team --show-labels | grep baseline && sleep 30")
     print(f"{len(pages)} requests over TLS, and {len(commits)} commits")
     assert [failure for each in visits for failure in each.failures] == []
     assert {page.stdout + page.stderr for page in pages} == {"hello:1200"}
@@ -199,7 +199,7 @@ def assert_only_what_was_asked_for_answers(laptop, site):
     shop = {pod["metadata"]["name"].partition("-")[0]: pod["status"]["podIP"] for pod in pods_in(laptop, "shop")}
     assert scan(in_network_of(laptop, site, "shop"), [shop["cache"]]) == {shop["cache"]: [8080]}
     found = scan(in_network_of(laptop, site, "blog"), shop.values())
-    assert (found[shop["cache"]], found[shop["db"]], set(found[shop["web"]]) - {8080}) == ([], [], set())
+    assert found == {address: [] for address in shop.values()}
     assert subprocess.check_output(curl(site["m1"], "http://site.example/"), text=True).endswith("308")
     refused = laptop.run(f"kubectl --kubeconfig ada.kubeconfig run reader --image=hello:1 {READER}")
     assert "violates PodSecurity" in refused.stderr

@@ -86,14 +86,13 @@ def _closing(objects: Objects) -> Iterator[Any]:
 
 
 def _servers(objects: Objects) -> dict[str, Any]:
-    """Return the workloads of `_closing` by each name and cluster IP that leads to their unpublished ports."""
+    """Return the workloads of `_closing` by each name and cluster IP that leads to them."""
     servers = {}
     for workload in _closing(objects):
         namespace, labels = _namespace(workload), isolation.pod_labels_of(workload)
         for service in (each for each in objects["Service"] if _namespace(each) == namespace):
             spec = service["spec"]
-            is_published = isolation.project_of(service) and spec.get("type") in ("LoadBalancer", "NodePort")
-            if spec.get("selector") and spec["selector"].items() <= labels.items() and not is_published:
+            if spec.get("selector") and spec["selector"].items() <= labels.items():
                 servers[f"{service['metadata']['name']}.{namespace}"] = workload
                 servers |= {spec["clusterIP"]: workload} if spec.get("clusterIP", "None") != "None" else {}
     return servers

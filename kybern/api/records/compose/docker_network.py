@@ -29,6 +29,9 @@ LOCALHOST: Final = "kybern.io/localhost"
 MOVED_PORTS: Final = "kybern.io/moved-ports"
 # On a NetworkPolicy: the policy also admits traffic from all nodes, and thus from their Ingress proxies.
 ADMIT_NODES: Final = "kybern.io/admit-nodes"
+# On a NetworkPolicy: a rule for ingress that names no peers admits no pod, unless that has connected to a node's or a
+# load balancer's address. So the Service's list of addresses applies to pods too.
+FROM_OUTSIDE: Final = "kybern.io/from-outside"
 # A label that no pod has. In the `podSelector` of a NetworkPolicy it marks a *default policy*, which nodes apply as if
 # the label were not there, with two differences. It gives way: it applies to no pod that another policy isolates, and
 # so cannot widen what a user has restricted. And it keeps out only pods. Where the label is not known, as in another

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from kybern.api.records.compose.docker_network import (
     DEFAULT_POLICY,
+    FROM_OUTSIDE,
     NETWORK,
     REACHES,
     SERVICE,
@@ -61,11 +62,13 @@ def project_policy(project: str, namespace: str, pod_labels: Iterable[str]) -> D
 
 
 def published_policy(service: str, pod_labels: Iterable[str], ports: Iterable[tuple[int, str]]) -> Document:
-    """Return the policy that admits any client to these ports of a service, given as number and protocol."""
+    """Return the policy that admits the clients of a service's published ports, given as number and protocol."""
     # A default policy would give way to the policies of the service's networks.
     selector = {SERVICE: service} | ({} if networks_in(pod_labels) else {DEFAULT_POLICY: "true"})
     listed: list[Document] = [{"port": number, "protocol": protocol} for number, protocol in sorted(set(ports))]
-    return policy(PUBLISHED + service, selector, [{"ports": listed}])
+    document = policy(PUBLISHED + service, selector, [{"ports": listed}])
+    document["metadata"]["annotations"] = {FROM_OUTSIDE: "true"}
+    return document
 
 
 def networks_in(pod_labels: Iterable[str]) -> set[str]:

@@ -54,7 +54,7 @@ def test_a_workload_that_names_a_service_is_listed_with_the_line_that_admits_it(
     assert users(naming(text)) == f"deployment/app in blog {LINE}"
 
 
-@pytest.mark.parametrize("text", ["db", "db.shop.example.org", "mydb.shop", "db.shopping", "db-published.shop"])
+@pytest.mark.parametrize("text", ["db", "db.shop.example.org", "mydb.shop", "db.shopping"])
 def test_other_names_are_not_listed(text):
     assert users(naming(text)) == ""
 

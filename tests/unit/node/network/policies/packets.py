@@ -26,6 +26,8 @@ class Packet(NamedTuple):
     destination: str
     port: int = 5432
     protocol: str = "tcp"
+    # The address that the client has connected to, if that was translated.
+    original: str = ""
 
 
 def passes(share: RulesetFragment, packet: Packet) -> bool:
@@ -46,6 +48,10 @@ def _returns(rule: str, packet: Packet, share: RulesetFragment) -> bool:
     rest = rule.removesuffix("return").strip()
     if port_match := re.fullmatch(r"ip daddr \. meta l4proto \. th dport @(\S+)", rest):
         return (port_match[1], f"{packet.destination} . {packet.protocol} . {packet.port}") in members
+    if port_match := re.match(r"ct status dnat ct original ip daddr != (\S+) ", rest):
+        if not packet.original or IPv4Address(packet.original) in IPv4Network(port_match[1]):
+            return False
+        rest = rest[port_match.end() :]
     if port_match := re.match(r"ip ([sd])addr (@\S+|\{[^}]*\}) ?", rest):
         address = packet.source if port_match[1] == "s" else packet.destination
         if port_match[2][0] == "@" and (port_match[2][1:], address) not in members:

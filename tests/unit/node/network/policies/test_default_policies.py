@@ -9,7 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from kybern.api.records.compose.docker_network import DEFAULT_POLICY
+from kybern.api.records.compose import isolation
+from kybern.api.records.compose.docker_network import DEFAULT_POLICY, NETWORK, SERVICE
 from kybern.api.types.policies import NetworkPolicy
 from kybern.config.models import Cluster as Settings
 from kybern.key import Key
@@ -78,3 +79,18 @@ def test_the_proxy_leads_no_other_namespace_past_a_default_policy():
     assert reach.permits(pool, target)
     reach.policies["shop"] = {wide.key: wide, OFFICE.key: OFFICE}
     assert not reach.permits(pool, target)
+
+
+@pytest.mark.parametrize("networks", [[], [f"{NETWORK}back"]])
+def test_a_pod_reaches_a_published_port_only_at_an_outside_address(networks):
+    document = isolation.published_policy("db", networks, [(5432, "TCP")])
+    document["metadata"]["namespace"] = "shop"
+    published, pod = ParsedPolicy(msgspec.convert(document, NetworkPolicy)), replace(DB, labels={SERVICE: "db"})
+    rules = compile_policies([published], [pod], replace(WITH_NODES, services=IPv4Network("10.96.0.0/12")))
+    ways = {"pod IP": "", "cluster IP": "10.96.0.9", "node": str(HOME.address)}
+    assert [way for way, at in ways.items() if passes(rules, Packet(web, db, original=at))] == ["node"]
+    assert not passes(rules, Packet(web, db, 22, original=ways["node"]))
+    assert all(passes(rules, Packet(str(source), db)) for source in (outside, EDGE.gateway))
+    reach = Reach(Settings())
+    reach.pods[pod.address], reach.policies["shop"] = pod, {published.key: published}
+    assert not reach.permits(Pool(Key("shop", "db"), "", 4, "", "other"), Target(DB.address, 5432))

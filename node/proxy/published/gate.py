@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from typing_extensions import override
 
@@ -15,9 +16,11 @@ from kybern.api.records.nodes import ports_in_use
 from kybern.api.types import Node
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
+from kybern.command import CommandError
 from kybern.key import Key
 from node.network.ipam import Address, Network, parse_any
 from node.network.linux import sysctl
+from node.network.linux.host_firewall import read_rules
 from node.network.linux.nft import Table
 from node.proxy.host_ports import pod_of
 from node.proxy.interface import RoutingBackend, RoutingError
@@ -32,6 +35,9 @@ log = logging.getLogger(__name__)
 PROGRAMS_INTERVAL = 5.0
 # Seconds for which a program that has stopped may be restarting.
 _RESTART_TIMEOUT = 600.0
+
+# A protocol and a number.
+_Port = tuple[str, int]
 
 
 class Gate(RoutingBackend):
@@ -57,9 +63,12 @@ class Gate(RoutingBackend):
         self._own = own
         self._others = others
         self._table = Table("ip" if pods.version == 4 else "ip6", PORTS_TABLE, HOOKS)
+        # All routes of each Service or pod that publishes a port.
         self._published: dict[Key, Sequence[PortRoute]] = {}
         # What has changed since the last write, with the routes that it had then.
         self._before: dict[Key, Sequence[PortRoute]] = {}
+        # The ports that have been published since the kernel last took the table.
+        self._unguarded: dict[Key, set[_Port]] = {}
 
     @override
     def set_nodes(self, addresses: Collection[Address]) -> None:
@@ -68,7 +77,7 @@ class Gate(RoutingBackend):
     @override
     def set_service(self, service: Key, routes: Sequence[PortRoute]) -> None:
         self._backend.set_service(service, routes)
-        before, published = self._published.get(service, ()), [route for route in routes if route.has_external]
+        before, published = self._published.get(service, ()), routes if any(ports_of(routes)) else ()
         if published or before:
             self._before.setdefault(service, before)
             self._published[service] = published
@@ -105,12 +114,14 @@ class Gate(RoutingBackend):
 
     async def _around(self, write: Callable[[], Awaitable[int]], *, full: bool) -> int:
         """A port is in the table before it is routed, and until it is routed no more."""
-        if any(set(ports_of(self._published[key])) - set(ports_of(old)) for key, old in self._before.items()):
+        new = {key: set(ports_of(self._published[key])) - set(ports_of(old)) for key, old in self._before.items()}
+        if any(new.values()):
             await self.find_programs()
         self._table.put("(frame)", compile_frame(self._pods, self._own(), (*self.in_use, *self._others())))
         for key, old in self._before.items():
             self._put(key, (*old, *self._published[key]))
         await self._apply(full=full)
+        await self._withhold(new)
         written = await write()
         for key in self._before:
             self._put(key, self._published[key])
@@ -120,6 +131,26 @@ class Gate(RoutingBackend):
         if not self.problem:
             await self._apply(full=False)
         return written
+
+    async def _withhold(self, new: Mapping[Key, set[_Port]]) -> None:
+        """Route a port that the table lacks only if the host's firewall admits all clients and no program has it."""
+        for key, ports in new.items() if self.problem else ():
+            self._unguarded.setdefault(key, set()).update(ports)
+        unguarded = {key: ports for key, ports in self._unguarded.items() if self._published.get(key)}
+        self._unguarded = unguarded if self.problem else {}
+        asked = {port for ports in self._unguarded.values() for port in ports}
+        refused = await asyncio.to_thread(self._not_open_to_all, asked) if asked else set()
+        in_use = {(protocol, port) for _, protocol, port in self.in_use}
+        for key, ports in unguarded.items():
+            closed = ((refused - self.inherited.of(_namespace(key), ports)) | in_use) & ports if self.problem else set()
+            self._backend.set_service(key, list(_without(self._published[key], closed)))
+
+    def _not_open_to_all(self, ports: set[_Port]) -> set[_Port]:
+        try:
+            rules = read_rules(self._pods.version)
+        except CommandError:
+            return ports
+        return {port for port in ports if not rules.judge(*port).is_open}
 
     def _put(self, key: Key, routes: Sequence[PortRoute]) -> None:
         inherited = self.inherited.of(_namespace(key), set(ports_of(routes)))
@@ -133,10 +164,19 @@ class Gate(RoutingBackend):
             await self._table.apply(full=full)
             self.problem = ""
         except (OSError, RoutingError) as error:
-            problem = f"published ports may bypass the host's firewall and programs: {error}"
+            problem = f"new published ports stay closed unless the host's firewall opens them to all: {error}"
             if not self.problem:
                 log.warning("%s", problem)
             self.problem = problem
+
+
+def _without(routes: Sequence[PortRoute], closed: Collection[_Port]) -> Iterator[PortRoute]:
+    """The routes without these published ports. A Service keeps its cluster IPs."""
+    for route in routes:
+        left = replace(route, external_ips=(), ingress_ips=()) if (route.protocol, route.port) in closed else route
+        left = replace(left, node_port=0) if (route.protocol, route.node_port) in closed else left
+        if left.cluster_ips or left.has_external:
+            yield left
 
 
 def _namespace(key: Key) -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
+import msgspec
+
 from kybern.admin import saved_keys
 from kybern.admin.fleet.access import masters
 from kybern.admin.fleet.connection import calling
@@ -12,19 +14,40 @@ from kybern.admin.fleet.connection.shell import HostError, Shell
 from kybern.admin.fleet.planning.inventory import Inventory
 from kybern.admin.reporting import Report, warning
 from kybern.admin.saved_keys import Keys
+from kybern.api.records.backups.volume_backups import PASSWORD_SECRET
+from kybern.api.types import Secret
+from kybern.backups.errors import BackupError
+from kybern.backups.keys import SYSTEM, password_of
+
+_SECRETS = f"/api/v1/namespaces/{SYSTEM}/secrets"
 
 
 async def save(master: Shell, inventory: Inventory, kubeconfigs: Sequence[Path], report: Report) -> None:
     """Save the encryption keys and the backups' password. A failure is a warning, and the next run tries again."""
     try:
-        if not await calling.abilities(master, "keys"):
-            report(f"The version on {master.name} cannot hand over its keys, so `kybern cluster upgrade` saves them.")
-            return
-        keys = await calling.ask(master, "keys", Keys, masters.own_context(master, inventory))
-    except HostError as error:
+        if await calling.abilities(master, "keys"):
+            keys = await calling.ask(master, "keys", Keys, masters.own_context(master, inventory))
+        else:
+            keys = await _password_only(master, inventory)
+    except (HostError, BackupError) as error:
         report(warning(f"the keys that a restore needs are not saved; `kybern cluster up` tries again. {error}"))
         return
     saved_keys.save(kubeconfigs, keys, report)
+
+
+async def _password_only(master: Shell, inventory: Inventory) -> Keys:
+    """Legacy (0.6.0): its masters lack the call `keys`. The password suffices, because a backup has the other keys."""
+    lists = await masters.objects(master, inventory, [_SECRETS])
+    if _SECRETS not in lists.items:
+        raise HostError(f"{master.name}: the backups' password cannot be read: {lists.errors.get(_SECRETS)}")
+    secret = next((each for each in lists.items[_SECRETS] if each["metadata"]["name"] == PASSWORD_SECRET), None)
+    settings = await masters.settings(master, inventory)
+    return Keys(
+        settings.get("name", ""),
+        inventory.id.partition("-")[0],
+        (settings.get("volume_backup") or {}).get("destination", ""),
+        "" if secret is None else password_of(msgspec.convert(secret, Secret)).text,
+    )
 
 
 async def until_encrypted(master: Shell, inventory: Inventory, kubeconfigs: Sequence[Path], report: Report) -> None:

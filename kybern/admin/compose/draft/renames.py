@@ -15,7 +15,8 @@ from pathlib import Path
 from msgspec import structs
 
 from kybern.admin.compose import inspected, naming
-from kybern.admin.compose.cluster.objects import containers_of, name_of
+from kybern.admin.compose.cluster.objects import containers_of, name_of, services_of
+from kybern.admin.compose.cluster.rollout import pending
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.convert.conversion import ConvertedProject
 from kybern.admin.compose.convert.service import anonymous
@@ -63,7 +64,8 @@ def on_top_of(settings: ConvertOptions, state: State, project: Project, pairs: R
     images |= {new: images[old] for old, new in mounted.renamed.items() if old in images and new not in images}
     services = {naming.label(name): name for name in project.services}
     https = settings.https.on_top_of(state.owned, {old: services[new] for old, new in mounted.renamed.items()})
-    return replace(settings, mounted=mounted, images=images, https=https, applied=state.owned)
+    rolled_out = frozenset(service for each in state.workloads if not pending(each) for service in services_of(each))
+    return replace(settings, mounted=mounted, images=images, https=https, applied=state.owned, rolled_out=rolled_out)
 
 
 def renamed(mounted: Mounted, project: Project, pairs: Renames) -> Mounted:

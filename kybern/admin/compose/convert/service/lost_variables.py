@@ -27,7 +27,7 @@ def check(pod: PodBuilder, values: Mapping[str, str | None], absent_files: Seque
 
     In `values`, None stands for a variable that is passed through from the shell, and is not set there.
     """
-    present = list(_present_variables(pod))
+    present = list(present_variables(pod))
     if absent_files and (lost := [entry["name"] for entry in present if entry["name"] not in values]):
         problem = f"without {several(absent_files)}, the service would lose {several(lost)}"
         pod.note("env_file", Blocker(f"{problem}. Get the file, or take it out of `env_file`"))
@@ -43,7 +43,7 @@ def check(pod: PodBuilder, values: Mapping[str, str | None], absent_files: Seque
         pod.note("environment", Blocker(f"the service would lose {several(lost)}. {advice}"))
 
 
-def _present_variables(pod: PodBuilder) -> Iterator[Document]:
+def present_variables(pod: PodBuilder) -> Iterator[Document]:
     """Yield the `env` entries that a service has in the cluster, or else had before `down` or in its parent project."""
     settings = pod.building.settings
     for documents in (settings.applied.values(), settings.mounted.last_workloads, settings.parents_workloads):

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import hashlib
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence, Set
 from contextlib import suppress
 from pathlib import PurePosixPath
 
-from kybern.admin.compose.convert.service.config_objects import content_object
+from kybern.admin.compose.convert.service import lost_variables
+from kybern.admin.compose.convert.service.config_objects import content_object, content_of
 from kybern.admin.compose.convert.service.pod_builder import PodBuilder
 from kybern.admin.compose.load import shell_words
 from kybern.api.records.compose import hidden_commands
@@ -61,7 +62,9 @@ def runs_in_shell(command: Sequence[str]) -> bool:
 def store(pod: PodBuilder) -> None:
     """Give the container its variables, and the project their Secret. Call this once all of them are known."""
     secret = f"{pod.label}-environment"
-    keys = {name: _key(name) for name, value in pod.variables.items() if value}
+    applied = pod.building.settings.applied.get(("Secret", secret), {})
+    stored = {key: content_of(applied, key) or b"" for key in applied.get("data", ())}
+    keys = {name: _key(pod, name, stored) for name, value in pod.variables.items() if value}
     if pod.variables:
         pod.container["env"] = [
             {
@@ -73,11 +76,30 @@ def store(pod: PodBuilder) -> None:
     if keys:
         pod.depend(pod.variables)
         contents = {key: pod.variables[name].encode() for name, key in keys.items()}
-        pod.building.add_object(content_object("Secret", secret, contents))
+        earlier = {key: stored[key] for key in _keys_to_keep(pod, stored, contents.keys())}
+        pod.building.add_object(content_object("Secret", secret, earlier | contents))
 
 
-def _key(name: str) -> str:
-    """Return a variable's key in the Secret, which allows fewer characters."""
+def _key(pod: PodBuilder, name: str, stored: Mapping[str, bytes]) -> str:
+    """Return a variable's key. A new value gets a new one, because an old pod reads its own again at each restart."""
+    value = pod.variables[name]
+    if not stored or stored.get(_as_key(name)) == value.encode():
+        return _as_key(name)
+    digest = hashlib.sha256("\0".join((pod.building.settings.salt, name, value)).encode()).hexdigest()
+    return _as_key(f"{name}.{digest[:12]}")
+
+
+def _keys_to_keep(pod: PodBuilder, stored: Collection[str], wanted: Set[str]) -> list[str]:
+    """Return the stored keys that a pod may still need. Only a change of the variables drops any, so `up` settles."""
+    entries = lost_variables.present_variables(pod)
+    used = {entry.get("valueFrom", {}).get("secretKeyRef", {}).get("key") for entry in entries} - {None}
+    # After an update that has not ended, the pods of any earlier one may run.
+    keeps_all = used == wanted or pod.label not in pod.building.settings.rolled_out
+    return [key for key in stored if keeps_all or key in used]
+
+
+def _as_key(name: str) -> str:
+    """Return a name as a key of a Secret, which allows fewer characters."""
     return hashlib.sha256(name.encode()).hexdigest()[:16] if names.config_key(name) else name
 
 

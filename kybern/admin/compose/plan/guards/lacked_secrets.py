@@ -26,14 +26,15 @@ def add_to(revision: Revision, present: Mapping[ObjectName, Document]) -> tuple[
             service = container["name"]
             lacked = workload.unset_variables.get(service, ())
             for entry, secret in _secret_variables(service, present) if lacked else ():
-                if (key := entry["name"]) in lacked and key in secret.get("data", ()):
-                    container["env"] = [*(each for each in container.get("env", ()) if each["name"] != key), entry]
+                name, key = entry["name"], entry["valueFrom"]["secretKeyRef"]["key"]
+                if name in lacked and key in secret.get("data", ()):
+                    container["env"] = [*(each for each in container.get("env", ()) if each["name"] != name), entry]
                     if name_of(secret) not in shared:
                         metadata = {part: secret["metadata"][part] for part in ("name", "labels")}
                         shared[name_of(secret)] = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata}
                         revision.shared.append(shared[name_of(secret)])
                     shared[name_of(secret)].setdefault("data", {})[key] = secret["data"][key]
-                    text = f"it keeps {key}, which had no value in the earlier apply"
+                    text = f"it keeps {name}, which had no value in the earlier apply"
                     notes.append(Note(service, "environment", text, Weight.DATA))
     return revision, notes
 

@@ -119,9 +119,14 @@ class RaftNode:
         """Replace the snapshot and the log by a new snapshot; see `Raft.discard_log`."""
         replica = self._serving()
         applied = replica.raft.applied_index
-        replica.raft.journal.end_segment()
+        taken = replica.snapshots.taken
         await self.propose(no_op)
         await replica.snapshots.take_now()
+        # Each new segment takes room, so attempts would fill a disk on which no snapshot fits.
+        if replica.snapshots.taken > taken:
+            replica.raft.journal.end_segment()
+            await self.propose(no_op)
+            await replica.snapshots.take_now()
         if replica.raft.journal.base_index < applied:
             raise RaftUnavailableError("the log is kept: the snapshot has failed, or another member is being sent one")
 

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import collections
+import errno
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from kybern.daemon import StartupError
 from store.raft.failpoints import EXIT_STATUS, VARIABLE
+from store.raft.interface import RaftUnavailableError
 from store.raft.node import RaftNode
+from store.raft.snapshot.files import SnapshotWriter
 from store.raft.snapshot.manager import SnapshotManager
 from tests.integration.store.raft.cluster import Group, Recorder, changed, configurations, until
 from tests.integration.store.raft.processes import Processes
@@ -217,3 +221,21 @@ async def test_a_follower_killed_while_it_takes_a_snapshot_is_caught_up_after_al
         sequences = await group.sequences()
         assert all(sequence == sequences[leader] for sequence in sequences.values())
         assert group.acked() <= set(sequences[leader])
+
+
+async def test_trying_to_discard_the_log_takes_no_room_on_a_disk_that_has_none(tmp_path: Path, monkeypatch) -> None:
+    group = Group(configurations(tmp_path))
+    await group.start()
+    leader = await group.leader()
+    await _propose(leader, "secret", 3)
+    folder = tmp_path / group.name(leader)
+    segments = sorted(folder.rglob("*.log"))
+    with monkeypatch.context() as full:
+        full.setattr(SnapshotWriter, "write", Mock(side_effect=OSError(errno.ENOSPC, "the disk is full")))
+        for _ in range(3):
+            with pytest.raises(RaftUnavailableError, match="the log is kept"):
+                await leader.discard_log(b"nothing")
+    assert sorted(folder.rglob("*.log")) == segments
+    await leader.discard_log(b"nothing")
+    assert not any(b"secret" in path.read_bytes() for path in folder.rglob("*.log"))
+    await group.stop()

@@ -36,7 +36,7 @@ def provide(config_file: Path, config: MasterConfig) -> MasterConfig:
     path = folder / ENCRYPTION_FILE
     try:
         # Data may be encrypted with the keys of a file that `master.yaml` no longer names.
-        rules = encryption.read(path) if path.exists() else (encryption.for_secrets(_derived(config)),)
+        rules = encryption.read(path) if path.exists() else (encryption.for_secrets(derived(config)),)
         if len(rules) == 1 and rules[0].keys:
             text = encryption.WAITING + encryption.render(Rule(rules[0].resources, None, rules[0].keys))
             bundles.write(folder, {ENCRYPTION_FILE: text.encode()}, force=True)
@@ -48,7 +48,8 @@ def provide(config_file: Path, config: MasterConfig) -> MasterConfig:
     return provided
 
 
-def _derived(config: MasterConfig) -> Key:
+def derived(config: MasterConfig) -> Key:
+    """The key that `provide` gives a master which has none. Raises OSError."""
     # Versions must agree on this result: the masters of one cluster may get their keys from different ones.
     derivation = HKDF(hashes.SHA256(), 32, None, b"kybern first encryption key")
     return encryption.new_key(derivation.derive(config.service_account_key.read_bytes()))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
@@ -40,6 +41,9 @@ def provide(snapshot: Path, folder: Path, report: Report) -> None:
         return
     places = saved_keys.places(snapshot)
     saved = saved_keys.encryption_keys(places)
+    # Legacy (0.6.0): the master's files may be a copy from before the upgrade that encrypted the snapshot.
+    with contextlib.suppress(OSError):
+        saved += [encryption_key.derived(config)] if config.encryption is None else []
     needed = []
     for name, pairs in lacking.items():
         if (key := next((key for key in saved if _opens([key], pairs)), None)) is None:
@@ -50,7 +54,7 @@ def provide(snapshot: Path, folder: Path, report: Report) -> None:
             )
         needed.append(key)
     _add(encryption_key.provide(folder / "master.yaml", config).encryption, needed)
-    report(f"This master now also reads with the saved key {', '.join(key.name for key in needed)}.")
+    report(f"This master now also reads with the key {', '.join(key.name for key in needed)}.")
 
 
 def by_key(values: Iterable[tuple[bytes, bytes]]) -> Sealed:
@@ -75,6 +79,8 @@ def _add(path: Path | None, keys: Sequence[Key]) -> None:
     if path is None:
         raise UserError("this master cannot keep a key; nothing was changed", "does it need root?")
     rule, *others = encryption.read(path)
+    if not (keys := [key for key in keys if key not in rule.keys]):
+        return
     names = {(key.algorithm, key.name) for key in rule.keys}
     if others or any((key.algorithm, key.name) in names for key in keys):
         raise UserError(

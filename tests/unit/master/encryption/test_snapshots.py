@@ -7,9 +7,13 @@ import pytest
 from kybern.admin import saved_keys
 from kybern.admin.saved_keys import Keys
 from kybern.admin.store import snapshot_keys
+from kybern.bootstrap import bundles, encryption_key
 from kybern.client.encrypted import Keyring, MasterKeyring
 from kybern.config.encryption import for_secrets, new_key
+from kybern.config.loading import load
+from kybern.config.models import MasterConfig
 from kybern.errors import UserError
+from kybern.struct import replace
 from master.encryption.purge import encrypt_snapshot
 from store.ops.state import read_file
 from tests.unit.kybern.bootstrap.commands import contents, init
@@ -75,3 +79,22 @@ def test_a_key_that_only_the_history_needs_stops_no_restore() -> None:
     history = [(DB, KEYRING.seal(DB, b"1")), (GONE, KEYRING.seal(GONE, b"2")), (DB, b"plain"), (GONE, b"")]
     assert snapshot_keys.by_key(history) == {}
     assert list(snapshot_keys.by_key(history[:3])) == [f"secretbox/{KEY.name}"]
+
+
+@pytest.mark.parametrize("is_saved", [False, True])
+def test_files_from_before_the_upgrade_restore_a_later_snapshot(snapshot: Path, tmp_path: Path, is_saved: bool) -> None:
+    folder = tmp_path / "m1"
+    assert init(folder) == 0
+    file, key_file = folder / "master.yaml", folder / "pki/encryption.key"
+    older = replace(load(file, MasterConfig), encryption=None)
+    key_file.unlink()
+    key = encryption_key.waiting_key(encryption_key.provide(file, older).encryption or key_file)
+    assert key is not None
+    encrypt_snapshot(snapshot, Keyring([for_secrets(key)]))
+    if is_saved:
+        saved_keys.save([tmp_path / "home/.kube/config"], Keys("shop", "a" * 32, encryption=(key,)), print)
+    key_file.unlink()
+    file.write_bytes(bundles.encode_config(older))
+
+    snapshot_keys.provide(snapshot, folder, print)
+    assert MasterKeyring(load(file, MasterConfig).encryption).names == (key.name,)

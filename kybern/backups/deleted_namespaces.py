@@ -44,3 +44,8 @@ def secret_of(namespace: Document, documents: Sequence[Document]) -> Document:
 def documents_in(secret: Document) -> list[Document]:
     """Return the Namespace of a record, followed by its objects."""
     return msgspec.json.decode(gzip.decompress(base64.b64decode(secret["data"][_KEY])), type=list[Document])
+
+
+def age_order(secret: Document) -> tuple[str, int]:
+    """Sort records oldest first. The version only breaks ties, because a rotation of the key rewrites all Secrets."""
+    return secret["metadata"]["creationTimestamp"], int(secret["metadata"]["resourceVersion"])

@@ -9,7 +9,6 @@ import msgspec
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.resources import Resource
-from kybern.api.types import Object, decode
 from kybern.backups import deleted_namespaces as record
 from kybern.client.interface import Client
 from kybern.document import Document
@@ -52,8 +51,8 @@ async def _objects_to_note(client: Client, namespace: str) -> list[Document]:
 
 async def _remove_oldest(client: Client) -> None:
     items = (await client.list(resources.SECRETS, record.NAMESPACE, labels=record.LABEL)).items
-    for old in sorted((decode(item, Object) for item in items), key=lambda each: each.revision)[: -record.MAX_RECORDS]:
-        await client.delete(resources.SECRETS, old.name, record.NAMESPACE)
+    for old in sorted(map(msgspec.json.decode, items), key=record.age_order)[: -record.MAX_RECORDS]:
+        await client.delete(resources.SECRETS, old["metadata"]["name"], record.NAMESPACE)
 
 
 def _outline(workload: Document) -> Document:

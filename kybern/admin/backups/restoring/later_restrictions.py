@@ -28,7 +28,7 @@ async def read_last_state(api: ObjectsClient, saved: Stored) -> list[Document]:
     Raises StatusError.
     """
     secrets = await api.documents(resources.SECRETS, record.NAMESPACE, labels=f"{record.LABEL}={saved.name}")
-    for secret in sorted(secrets, key=lambda each: -int(each["metadata"]["resourceVersion"])):
+    for secret in sorted(secrets, key=record.age_order, reverse=True):
         documents = record.documents_in(secret)
         metadata = documents[0]["metadata"]
         if saved.metadata["uid"] in namespace_uids.lineage(metadata["uid"], metadata.get("annotations") or {}):

@@ -14,7 +14,7 @@ from kybern.bootstrap import encryption_key
 from kybern.client import reencryption
 from kybern.client.encrypted import MasterKeyring
 from kybern.client.etcd import EtcdClient
-from kybern.client.store import StoreRefusedError, StoreUnavailableError
+from kybern.client.store import KeyValue, StoreRefusedError, StoreUnavailableError
 from kybern.clock import until_tick
 from kybern.config.models import MasterConfig
 from kybern.daemon import StartupError
@@ -46,6 +46,8 @@ class Keeper:
         self._store = store
         self._gather = gather
         self._keyring = MasterKeyring(config.encryption)
+        # The member writes its whole state for a purge, so that is not repeated while only a file fails.
+        self._purged_from_store: KeyValue | None = None
 
     async def run(self) -> None:
         """Take each step that is due, until cancelled."""
@@ -66,8 +68,11 @@ class Keeper:
         if not progress.rewritten and self._keyring.encrypts_secrets:
             await self._rewrite()
         if progress.request is not None and progress.awaits(self._config.name):
-            await asyncio.sleep(_GRACE)
-            await purge.purge(self._config, self._store, self._keyring, progress.request.mod_revision)
+            if self._purged_from_store != progress.request:
+                await asyncio.sleep(_GRACE)
+                await purge.purge_store(self._config, self._store, progress.request.mod_revision)
+                self._purged_from_store = progress.request
+            await purge.purge_files(self._config, self._keyring)
             await reencryption.record_purged(self._store, self._config.name, progress.request)
             log.info("this master has purged the values that were rewritten")
 

@@ -33,20 +33,34 @@ _TIMEOUT = 300.0
 _SPARE_BYTES = 64 << 20
 
 
-async def purge(config: MasterConfig, store: EtcdClient, keyring: Keyring, revision: int) -> None:
+async def purge_store(config: MasterConfig, store: EtcdClient, revision: int) -> None:
     """Remove what was overwritten before a revision. An external etcd is left to its administrator.
 
     Raises:
-        UserError, OSError, StartupError, StoreUnavailableError, StoreRefusedError: when something is left.
+        UserError, StartupError, StoreUnavailableError, StoreRefusedError: when something is left.
+    """
+    if (address := (await store.learn_members()).get(config.name)) is not None:
+        await _forget_history(address, config.store_tls, revision)
+
+
+async def purge_files(config: MasterConfig, keyring: Keyring) -> None:
+    """Encrypt the plain values in this master's own files. Call this after `purge_store`.
+
+    Raises:
+        UserError, OSError: when something is left. A snapshot that fails holds up no other.
     """
     if (alerts := config.service_account_key.with_name(COPY_FILE)).exists():
         from master.alerts import local_copy  # noqa: PLC0415 - a master without alerts does without their modules
 
         await asyncio.to_thread(local_copy.encrypt, alerts, keyring)
-    if (address := (await store.learn_members()).get(config.name)) is not None:
-        await _forget_history(address, config.store_tls, revision)
+    failures: list[UserError | OSError] = []
     for path in await asyncio.to_thread(_snapshots_of, config.issuing_dir or config.tls.ca.parents[1]):
-        await asyncio.to_thread(encrypt_snapshot, path, keyring)
+        try:
+            await asyncio.to_thread(encrypt_snapshot, path, keyring)
+        except (UserError, OSError) as error:
+            failures.append(error)
+    if failures:
+        raise failures[0]
 
 
 async def _forget_history(address: str, tls: Tls, revision: int) -> None:

@@ -19,6 +19,7 @@ from kybern.clock import run_virtual
 from kybern.config import encryption
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig
+from kybern.errors import UserError
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.struct import replace
 from master.encryption import purge
@@ -48,7 +49,8 @@ def started(file: Path) -> MasterConfig:
 
 @pytest.mark.parametrize("was_rewritten", [False, True])
 def test_no_master_encrypts_before_all_can_read_and_each_purges_afterwards(old, monkeypatch, was_rewritten):
-    monkeypatch.setattr(purge, "purge", purged := AsyncMock())
+    monkeypatch.setattr(purge, "purge_store", purged := AsyncMock())
+    monkeypatch.setattr(purge, "purge_files", AsyncMock())
     # The virtual clock would run on while a thread works.
     monkeypatch.setattr(asyncio, "to_thread", AsyncMock(side_effect=lambda call, *arguments: call(*arguments)))
 
@@ -127,3 +129,29 @@ def test_a_master_that_cannot_keep_a_key_starts_without_one(old, caplog):
     old["m1"].with_name("pki").joinpath("encryption.key").mkdir()
     assert started(old["m1"]).encryption is None
     assert "Secrets stay unencrypted" in caplog.text
+
+
+def test_a_snapshot_without_room_holds_up_no_other_and_is_retried_without_the_store(tmp_path, monkeypatch):
+    assert init(tmp_path) == 0
+    config, tried = load(tmp_path / "master.yaml", MasterConfig), list[str]()
+
+    def encrypt_snapshot(path, _):
+        tried.append(path.name)
+        if path.name == "large":
+            raise UserError("no room")
+
+    monkeypatch.setattr(purge, "_forget_history", forgotten := AsyncMock())
+    monkeypatch.setattr(purge, "_snapshots_of", lambda _: [Path("large"), Path("small")])
+    monkeypatch.setattr(purge, "encrypt_snapshot", encrypt_snapshot)
+    monkeypatch.setattr(asyncio, "to_thread", AsyncMock(side_effect=lambda call, *arguments: call(*arguments)))
+    monkeypatch.setattr(MemoryStore, "learn_members", AsyncMock(return_value={config.name: "a:1"}), raising=False)
+
+    async def scenario():
+        store = MemoryStore()
+        await reencryption.record_rewritten(store)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(Keeper(config, cast(EtcdClient, store), AsyncMock()).run(), 600)
+        assert (await reencryption.progress(store)).awaits(config.name)
+
+    run_virtual(scenario())
+    assert (forgotten.await_count, tried[:4]) == (1, ["large", "small"] * 2)

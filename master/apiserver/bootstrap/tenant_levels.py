@@ -27,6 +27,8 @@ _RETRY_INTERVAL = 5.0
 async def label_namespaces(client: Client, lookup: Lookup, roles: RbacAuthorizer) -> None:
     """Write the missing labels until cancelled."""
     changed = asyncio.Event()
+    # The caches are filled already, so no listener hears of the namespaces from before an upgrade or a restore.
+    changed.set()
     for resource in (resources.NAMESPACES, rbac.ROLE_BINDINGS, rbac.ROLES, rbac.CLUSTER_ROLES):
         lookup.follow(resource, lambda old, new: changed.set())
     while True:

@@ -79,6 +79,17 @@ async def test_the_label_is_written_again_but_a_chosen_level_and_kube_system_sta
     assert [await level("open"), await level("kube-system")] == ["privileged", None]
 
 
+async def test_a_namespace_that_had_its_tenant_before_the_master_started_gets_the_label(api):
+    async def level():
+        return (await api.get(resources.NAMESPACES, "default", ""))["metadata"]["labels"].get(ENFORCE)
+
+    await bind(api, ADA, "edit")
+    await eventually_async(lambda: api.server.authorizer.roles.has_tenants("default"))
+    client = LocalClient(api.handlers, users.APISERVER)
+    async with background(label_namespaces(client, api.server.lookup, api.server.authorizer.roles)):
+        assert await eventually_async(level) == "baseline"
+
+
 def running(image):
     document = deployment("web")
     document["spec"]["template"]["spec"]["containers"][0]["image"] = image

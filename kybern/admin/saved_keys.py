@@ -27,6 +27,7 @@ from kybern.client.objects import ObjectsClient
 from kybern.config import encryption
 from kybern.config.encryption import Key
 from kybern.daemon import StartupError
+from kybern.errors import UserError
 from kybern.struct import Frozen
 
 FOLDER = "kybern-keys"
@@ -115,7 +116,7 @@ def encryption_keys(roots: Iterable[Path]) -> list[Key]:
     return list(dict.fromkeys(found))
 
 
-def passwords(roots: Iterable[Path], destination: str, ca_id: str = "") -> list[str]:
+def passwords(roots: Iterable[Path], destination: str, ca_id: str = "", *, report: Report) -> list[str]:
     """The saved passwords that may open a destination, the likeliest first.
 
     They are those of the cluster with this id, and then those of the clusters that have used the destination.
@@ -123,15 +124,19 @@ def passwords(roots: Iterable[Path], destination: str, ca_id: str = "") -> list[
     ranked = []
     for folder in (folder for root in roots for folder in root.glob("*/")):
         is_named = bool(ca_id) and folder.name.endswith(f"-{ca_id[:_ID_LENGTH]}")
-        if is_named or destination in (text for _, text in _read(folder, _DESTINATION)):
-            ranked += [(is_named, time, text) for time, text in _read(folder, _PASSWORD)]
+        if is_named or destination in (text for _, text in _read(folder, _DESTINATION, report)):
+            ranked += [(is_named, time, text) for time, text in _read(folder, _PASSWORD, report)]
     return list(dict.fromkeys(text for _, _, text in sorted(ranked, reverse=True)))
 
 
-def _read(folder: Path, kind: str) -> list[tuple[float, str]]:
+def _read(folder: Path, kind: str, report: Report) -> list[tuple[float, str]]:
     """The time and the text of each readable file of a kind."""
     files = []
     for path in folder.glob(f"{kind}-*"):
-        with contextlib.suppress(OSError, UnicodeDecodeError):
-            files.append((path.stat().st_mtime, keys.decode_password_file(path.read_bytes())))
+        try:
+            with contextlib.suppress(OSError):
+                files.append((path.stat().st_mtime, keys.decode_password_file(path.read_bytes(), str(path))))
+        except UserError as error:
+            # One such file must not stop a restore that another saved password can open.
+            report(warning(f"{error}, so the file is skipped"))
     return [(time, text) for time, text in files if text]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import codecs
 import contextlib
 import functools
 import hashlib
@@ -16,6 +15,7 @@ from kybern.api.records.backups.volume_backups import PASSWORD_SECRET
 from kybern.api.types import Secret
 from kybern.backups.errors import BackupError
 from kybern.document import Document
+from kybern.formats import utf8
 
 SYSTEM = "kube-system"
 # This annotation on the Secret says that no node has ever been given the password. Its value is the password's
@@ -68,14 +68,13 @@ def derive(password: str, repository: str) -> str:
     return hashlib.scrypt(password.encode(), salt=salt, n=1 << 14, r=8, p=1, dklen=32).hex()
 
 
-def decode_password_file(content: bytes) -> str:
-    """Decode a password file as restic does: without a byte order mark and without surrounding whitespace.
+def decode_password_file(content: bytes, name: str) -> str:
+    """The password in the file `name`. As for restic, a byte order mark and surrounding whitespace are no part of it.
 
     Raises:
-        UnicodeDecodeError: unless the content is UTF-8, or UTF-16 with a byte order mark.
+        UserError: when the content is not UTF-8.
     """
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_wide else "utf-8-sig").strip()
+    return utf8.decode(content, name).strip()
 
 
 def data_of(secret: Secret) -> dict[str, bytes]:
@@ -92,6 +91,7 @@ def text_of(data: Mapping[str, bytes], secret: str, key: str) -> str:
     value = data.get(key, b"").strip()
     with contextlib.suppress(UnicodeDecodeError):
         if value and b"\0" not in value:
+            # A byte order mark stays, because existing repositories have it in their password.
             return value.decode()
     raise BackupError(f"the Secret {SYSTEM}/{secret} must have the key {key}, with text")
 

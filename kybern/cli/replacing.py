@@ -226,7 +226,7 @@ def restart(prefix: Path) -> None:
 
 def own_name(kind: str) -> str:
     """The name in a daemon's configuration: only its top-level fields are not indented."""
-    lines = (ETC / f"{kind}.yaml").read_text().splitlines()
+    lines = (ETC / f"{kind}.yaml").read_text(encoding="utf-8-sig").splitlines()
     return next(line.removeprefix("name:").strip().strip("'\"") for line in lines if line.startswith("name:"))
 
 

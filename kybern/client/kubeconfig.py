@@ -189,8 +189,8 @@ _Files = Sequence[tuple[Path, Mapping[str, Any]]]
 
 def _read(file: Path) -> Mapping[str, Any]:
     try:
-        document = yaml.safe_load(file.read_text(encoding="utf-8-sig"))
-    except (OSError, UnicodeDecodeError, yaml.YAMLError) as error:
+        document = yaml.safe_load(file.read_bytes())
+    except (OSError, yaml.YAMLError) as error:
         raise KubeconfigError(f"{file} cannot be read: {' '.join(str(error).split())}") from error
     if not isinstance(document, dict):
         raise KubeconfigError(f"{file} is not a kubeconfig")
@@ -225,4 +225,7 @@ def _bytes(file: Path, entry: Mapping[str, Any], name: str) -> bytes:
 def _token(file: Path, user: Mapping[str, Any]) -> str:
     if user.get("token"):
         return str(user["token"])
-    return _bytes(file, {"tokenFile": user.get("tokenFile")}, "tokenFile").decode(errors="replace").strip()
+    try:
+        return _bytes(file, {"tokenFile": user.get("tokenFile")}, "tokenFile").decode("utf-8-sig").strip()
+    except UnicodeDecodeError:
+        raise KubeconfigError(f"{file}: tokenFile: {user['tokenFile']} is not UTF-8 text") from None

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import codecs
 import textwrap
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 import yaml
 
-_BYTE_ORDER_MARKS = {codecs.BOM_UTF8: "utf-8", codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
+from kybern.config import yaml_file
 
 
 class _Splice(NamedTuple):
@@ -23,16 +22,17 @@ def edit(data: bytes, old: Mapping[str, Any], new: Mapping[str, Any]) -> bytes:
 
     The file may leave defaults out. An alias makes a change apply elsewhere too, so the caller checks the result.
     """
-    mark = next((mark for mark in _BYTE_ORDER_MARKS if data.startswith(mark)), b"")
-    encoding = _BYTE_ORDER_MARKS.get(mark, "utf-8")
-    original = data.removeprefix(mark).decode(encoding)
+    encoding = yaml_file.encoding_of(data)
+    original = data.decode(encoding)
+    # A byte order mark is set aside, because it must stay when the first line is removed.
+    mark = "\ufeff" if original.startswith("\ufeff") else ""
     newline = next((ending for ending in ("\r\n", "\r") if ending in original), "\n")
-    text = original.replace(newline, "\n").removesuffix("\n") + "\n"
+    text = original.removeprefix(mark).replace(newline, "\n").removesuffix("\n") + "\n"
     root = next(node for node in yaml.compose_all(text, yaml.SafeLoader) if node.value != "")
     # From the end, so that the positions hold. Of two insertions at one place, the first stays first.
     for splice in sorted(_splices(text, root, old, new), key=lambda splice: splice[:2])[::-1]:
         text = text[: splice.start] + splice.text + text[splice.end :]
-    return mark + text.replace("\n", newline).encode(encoding)
+    return (mark + text.replace("\n", newline)).encode(encoding)
 
 
 def _splices(text: str, node: yaml.Node, old: Any, new: Any) -> Iterator[_Splice]:

@@ -25,6 +25,11 @@ def parse(data: bytes) -> Any:
         raise ValueError(_one_line(error)) from error
 
 
+def encoding_of(data: bytes) -> str:
+    """The codec with which the parser reads a valid file. It decodes a byte order mark as a character."""
+    return str(yaml.reader.Reader(data).encoding)
+
+
 def refuse_aliases(data: bytes) -> None:
     """Refuse YAML aliases, with which a short text can stand for a huge document. `check` reports other faults.
 

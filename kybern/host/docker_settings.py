@@ -18,6 +18,7 @@ import tempfile
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from kybern import atomic_file
 from kybern.command import CommandError, run
@@ -107,6 +108,16 @@ def reload(*, live_restore: bool) -> str:
     return ""
 
 
+def read(path: Path) -> Any:
+    """The JSON value in the engine's settings at `path`. A missing or empty file has no settings.
+
+    Raises:
+        OSError, ValueError: when the file cannot be read, or is not JSON.
+    """
+    data = path.read_bytes() if path.exists() else b""
+    return json.loads(data) if data.strip() else {}
+
+
 def note_change(path: Path) -> None:
     """Note that `live-restore` is about to be added to the settings at `path`, for `take_back`."""
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -122,7 +133,7 @@ def take_back(path: Path) -> None:
     note = path.with_name(_NOTE)
     if not note.exists():
         return
-    settings = json.loads(path.read_text(encoding="utf-8-sig").strip() or "{}") if path.exists() else {}
+    settings = read(path)
     noted = note.read_text()
     value = settings.get(LIVE_RESTORE) if isinstance(settings, dict) else None
     if value is True or (value is False and _BEGUN in noted):

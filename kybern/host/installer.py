@@ -22,6 +22,7 @@ from kybern import atomic_file
 from kybern.backups import restic_program
 from kybern.command import CommandError, run
 from kybern.errors import UserError
+from kybern.formats import utf8
 from kybern.host import crun, docker_settings, firewalls, neighbours
 from kybern.host.docker_settings import LIVE_RESTORE
 
@@ -626,9 +627,10 @@ def cri_disabled(settings: str) -> bool:
 
 
 def _docker_settings() -> Mapping[str, object] | None:
-    text = _read(str(DOCKER_SETTINGS))
     try:
-        settings = json.loads(text) if text.strip() else {}
+        settings = docker_settings.read(DOCKER_SETTINGS)
+    except OSError:
+        return {}
     except ValueError:
         return None
     return settings if isinstance(settings, dict) else None
@@ -656,9 +658,11 @@ def _output_of(*command: str) -> str:
 
 def _read(path: str) -> str:
     try:
-        return Path(path).read_text(encoding="utf-8")
+        return Path(path).read_text(encoding="utf-8-sig")
     except OSError:
         return ""
+    except UnicodeDecodeError as error:
+        raise utf8.refusal(path, error.object[: error.start]) from error
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -48,22 +48,26 @@ async def renew(api: ObjectsClient, token: str, files: Sequence[Path]) -> dateti
         return None
     # The files are first rewritten unchanged, to prove that they are writable. Issuing a token notes its expiry on the
     # account, which would silence the expiry warning even if the token could not be saved.
-    for file in kubeconfigs:
-        _replace(file, token, token)
+    for file, encoding in kubeconfigs.items():
+        _replace(file, encoding, token, token)
     credential = await accounts.issue(api, claims.name, _MIN_LIFETIME)
     # With a short `max_token_ttl`, the new token may end before the old one.
     if credential.expires <= claims.expires:
         return None
-    for file in kubeconfigs:
-        _replace(file, token, credential.token)
+    for file, encoding in kubeconfigs.items():
+        _replace(file, encoding, token, credential.token)
     return credential.expires
 
 
-def _holding(token: str, files: Sequence[Path]) -> list[Path]:
-    return [file.resolve() for file in files if file.is_file() and token.encode() in file.read_bytes()]
+def _holding(token: str, files: Sequence[Path]) -> dict[Path, str]:
+    """The kubeconfigs that have the token, each with its encoding."""
+    from kybern.config.yaml_file import encoding_of  # noqa: PLC0415 - each command on a terminal loads this module
+
+    encodings = {file.resolve(): encoding_of(file.read_bytes()) for file in files if file.is_file()}
+    return {file: encoding for file, encoding in encodings.items() if token.encode(encoding) in file.read_bytes()}
 
 
-def _replace(file: Path, old: str, new: str) -> None:
+def _replace(file: Path, encoding: str, old: str, new: str) -> None:
     status = file.stat()
 
     def keep_owners(made: Path) -> None:
@@ -74,4 +78,4 @@ def _replace(file: Path, old: str, new: str) -> None:
             os.chown(made, -1, status.st_gid)
 
     with atomic_file.replacing(file, mode=status.st_mode & 0o777, verify=keep_owners) as stream:
-        stream.write(file.read_bytes().replace(old.encode(), new.encode()))
+        stream.write(file.read_bytes().replace(old.encode(encoding), new.encode(encoding)))

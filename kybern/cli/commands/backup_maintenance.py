@@ -40,6 +40,7 @@ from kybern.cli.util.tables import OutputOption, render
 from kybern.client.objects import ObjectsClient
 from kybern.duration import format_age
 from kybern.errors import UserError
+from kybern.formats import utf8
 from kybern.formatting import count, printable
 from kybern.formatting import size as format_size
 
@@ -340,11 +341,12 @@ def _each_claim(
 
 def _own_password(file: Path) -> str:
     try:
-        text = keys.decode_password_file(
-            sys.stdin.read(keys.MAX_LENGTH + 3).encode() if str(file) == "-" else file.read_bytes()
-        )
-    except (OSError, UnicodeDecodeError) as error:
+        content = sys.stdin.read(keys.MAX_LENGTH + 3).encode() if str(file) == "-" else file.read_bytes()
+    except OSError as error:
         raise UserError(f"--from-file: {error}") from error
+    except UnicodeError:
+        raise utf8.refusal("the standard input") from None
+    text = keys.decode_password_file(content, f"--from-file {file}")
     if not _MIN_PASSWORD_LENGTH <= len(text) <= keys.MAX_LENGTH or not text.isprintable():
         raise UserError(
             f"--from-file: a password is one line of {_MIN_PASSWORD_LENGTH} to {keys.MAX_LENGTH} characters"

@@ -27,6 +27,7 @@ from kybern.config.addresses import split
 from kybern.config.loading import load
 from kybern.config.models import DockerRuntime, NodeConfig, StoreConfig
 from kybern.errors import UserError
+from kybern.formats import utf8
 from kybern.host import installer
 from kybern.pb.v1 import joining_pb2
 
@@ -197,4 +198,4 @@ def join_node(
 def _token(token: str, file: Path | None) -> str:
     if token and file is not None:
         raise UserError("--token and --token-file cannot be combined")
-    return token if file is None else file.read_text(encoding="utf-8-sig", errors="replace").strip()
+    return token if file is None else utf8.decode(file.read_bytes(), f"--token-file {file}").strip()

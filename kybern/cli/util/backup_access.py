@@ -20,6 +20,7 @@ from kybern.cli.util.confirmation import interruptibly
 from kybern.config.models import Cluster, VolumeBackup
 from kybern.config.rules import volume_backup
 from kybern.errors import UserError
+from kybern.formats import utf8
 from kybern.host.restic import provide_restic
 
 PasswordFileOption = Annotated[
@@ -58,20 +59,24 @@ def passwords_for(location: str, file: Path | None, kubeconfig: Path | None = No
         UserError: when there is none.
     """
     if file is not None:
-        try:
-            return Passwords([_checked(keys.decode_password_file(file.read_bytes()), f"{file} is empty")])
-        except UnicodeDecodeError as error:
-            raise UserError(f"--password-file: {error}") from error
+        text = keys.decode_password_file(file.read_bytes(), f"--password-file {file}")
+        return Passwords([_checked(text, f"{file} is empty")])
     places = saved_keys.places(*filter(None, [kubeconfig]))
     where = " or ".join(map(str, places))
-    if saved := saved_keys.passwords(places, location, cluster_id.partition("-")[0]):
+    if saved := saved_keys.passwords(
+        places, location, cluster_id.partition("-")[0], report=partial(typer.echo, err=True)
+    ):
         return Passwords(saved, partial(_ask, f"no password that is saved in {where} opens {location}"))
     return Passwords([_ask(f"no password for {location} is saved in {where}")])
 
 
 def _ask(cause: str) -> str:
     if not sys.stdin.isatty():
-        return _checked(sys.stdin.readline(), cause)
+        try:
+            # Depending on the locale, invalid bytes fail either when they are read or when they are encoded again.
+            return _checked(sys.stdin.readline().encode().decode(), cause)
+        except UnicodeError:
+            raise utf8.refusal("the standard input") from None
     typer.echo(f"note: {cause}", err=True)
     return _checked(interruptibly(partial(getpass.getpass, "Password of the backups: ")), cause)
 

@@ -21,6 +21,7 @@ from kybern.admin.fleet.up import Request
 from kybern.cli.util.confirmation import confirm
 from kybern.client.kubeconfig import default_files
 from kybern.errors import UserError
+from kybern.formats import utf8
 from kybern.formatting import printable
 
 T = TypeVar("T")
@@ -134,11 +135,8 @@ def login_for(wanted: Inventory, file: Path, accept_host_keys: bool, password_fi
     key = file.parent / Path(wanted.identity).expanduser()
     if wanted.identity and not key.is_file():
         raise UserError(f"identity: there is no key file {key}")
-    try:
-        password = "".join(password_file.read_text(encoding="utf-8-sig").splitlines()[:1]) if password_file else ""
-    except UnicodeDecodeError:
-        # The cause is suppressed, because it quotes a byte of the password.
-        raise UserError(f"--sudo-password-file {password_file}: the file is not text in UTF-8") from None
+    text = utf8.decode(password_file.read_bytes(), f"--sudo-password-file {password_file}") if password_file else ""
+    password = "".join(text.splitlines()[:1])
     ask = (lambda question: _interruptibly(getpass.getpass, question)) if sys.stdin.isatty() else None
     return Login(str(key) if wanted.identity else "", accept_host_keys, password, ask)
 

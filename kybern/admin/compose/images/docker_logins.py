@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import os
 from pathlib import Path
 
@@ -41,10 +42,11 @@ def login_for(registry: str) -> str:
     """
     path = Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker") / "config.json"
     try:
-        config = msgspec.json.decode(path.read_bytes().strip() or b"{}", type=_Config)
+        data = path.read_bytes()
+        config = msgspec.convert(json.loads(data) if data.strip() else {}, _Config)
     except FileNotFoundError:
         return ""
-    except (OSError, msgspec.MsgspecError, UnicodeError) as error:
+    except (OSError, ValueError, msgspec.MsgspecError) as error:
         raise UserError(f"cannot read Docker's logins in {path}: {error}") from error
     server = _DOCKER_HUB if registry == DEFAULT_DOMAIN else registry
     if helper := (config.cred_helpers or {}).get(server, config.creds_store):

@@ -139,7 +139,7 @@ def env_file(path: Path, variables: Mapping[str, str], *, raw: bool = False) -> 
     Its values may refer to `variables`. Raises ComposeError if the file cannot be read, or a line is not of the form
     NAME=VALUE.
     """
-    content = yaml_tags.read(path).replace("\r\n", "\n")
+    content = yaml_tags.decode_text(yaml_tags.read(path), str(path)).replace("\r\n", "\n")
     # Otherwise, a file whose lines end in CR would be one comment or one value.
     if "\n" not in content:
         content = content.replace("\r", "\n")

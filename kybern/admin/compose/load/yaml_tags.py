@@ -39,52 +39,58 @@ class Override:
         self.value = value
 
 
-def read(path: Path) -> str:
-    """Read a text file, honouring a byte-order mark.
+def read(path: Path) -> bytes:
+    """Read a file of a project.
 
     Raises:
-        ComposeError: when it cannot be read, or its encoding is unknown.
+        ComposeError: when it cannot be read, or is too large.
     """
     try:
         size = path.stat().st_size
         if size > MAX_BYTES:
             raise ComposeError(f"{path} has {size} bytes; at most {MAX_BYTES} are read")
-        return decode_text(path.read_bytes(), str(path))
+        return path.read_bytes()
     except OSError as error:
         raise ComposeError(f"cannot read {path}: {error.strerror or error}") from error
 
 
 def decode_text(data: bytes, name: str) -> str:
-    """Decode `data` as UTF-8, or as UTF-16 if it has that byte-order mark.
+    """Decode a file of a project that is not YAML.
 
     Raises:
-        ComposeError: when it is neither.
+        ComposeError: when it is not UTF-8.
     """
-    encoding = "utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig"
     try:
-        return data.decode(encoding)
+        return data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        line = data[: error.start].count(b"\n") + 1
-        raise ComposeError(
-            f"{name}, line {line}: this is not UTF-8 text", "save the file as UTF-8 in your editor, and try again"
-        ) from error
+        raise _not_utf8(name, error.object[: error.start]) from error
 
 
-def parse_all(text: str, name: str) -> list[Document]:
+def _not_utf8(name: str, valid_start: bytes) -> ComposeError:
+    line = valid_start.count(b"\n") + 1
+    return ComposeError(
+        f"{name}, line {line}: this is not UTF-8 text", "save the file as UTF-8 in your editor, and try again"
+    )
+
+
+def parse_all(data: bytes, name: str) -> list[Document]:
     """Parse the YAML mappings of a file; Compose merges them like several files.
 
     Raises:
         ComposeError: when it is not YAML, not a mapping, too large once its anchors are followed, or repeats a key.
     """
     try:
-        documents = _documents_in(text)
+        documents = _documents_in(data)
     except yaml.MarkedYAMLError as error:
-        where = f", line {error.problem_mark.line + 1}" if error.problem_mark is not None else ""
+        mark = error.problem_mark
+        where = f", line {mark.line + 1}" if mark is not None else ""
         problem = " ".join(filter(None, (error.context, error.problem)))
-        line = text.splitlines()[error.problem_mark.line :][:1] if error.problem_mark is not None else []
+        line = (mark.buffer or "").splitlines()[mark.line :][:1] if mark is not None else []
         hint = next((advice for sign, advice in _INVISIBLE_CHARACTER_HINTS.items() if sign in "".join(line)), "")
         raise ComposeError(f"{name}{where}: {problem}", hint) from error
     except (yaml.YAMLError, ValueError, RecursionError) as error:
+        if isinstance(error, yaml.reader.ReaderError) and error.encoding == "utf-8":
+            raise _not_utf8(name, data[: error.position]) from error
         raise ComposeError(f"{name} is not YAML: {' '.join(str(error).split())}") from error
     for document in documents:
         if not isinstance(document, dict):
@@ -94,9 +100,9 @@ def parse_all(text: str, name: str) -> list[Document]:
 
 
 @lru_cache(maxsize=8)
-def _documents_in(text: str) -> list[Any]:
-    """Parse a YAML text, with a cache: parsing is slow, and one command reads a file up to three times."""
-    return [document for document in yaml.load_all(text, _Loader) if document is not None]
+def _documents_in(data: bytes) -> list[Any]:
+    """Parse a YAML file, with a cache: parsing is slow, and one command reads a file up to three times."""
+    return [document for document in yaml.load_all(data, _Loader) if document is not None]
 
 
 def _check_size(documents: list[Document], name: str) -> None:
@@ -121,7 +127,7 @@ def _check_size(documents: list[Document], name: str) -> None:
 class _Loader(yaml.SafeLoader):
     yaml_implicit_resolvers: dict[str, list[tuple[str, re.Pattern[str]]]] = {}
 
-    def __init__(self, stream: str) -> None:
+    def __init__(self, stream: bytes) -> None:
         super().__init__(stream)
         # Mappings already checked for duplicates; after flattening they also hold merged keys.
         self._checked: set[int] = set()

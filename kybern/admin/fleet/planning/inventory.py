@@ -9,7 +9,6 @@ The file holds the desired state and no secrets. Users edit the file, so saving 
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import json
 import re
@@ -189,7 +188,7 @@ def parse(data: bytes) -> Inventory:
             document["hosts"] = {name: _converted(host, Host, f"hosts.{name}") for name, host in hosts.items()}
     inventory: Inventory = _converted(document or {}, Inventory, "")
     check(inventory)
-    return _with_stamp(inventory, data.decode(_encoding(data)))
+    return _with_stamp(inventory, data.decode(yaml_file.encoding_of(data)))
 
 
 def _with_stamp(inventory: Inventory, text: str) -> Inventory:
@@ -206,18 +205,14 @@ def _with_stamp(inventory: Inventory, text: str) -> Inventory:
 
 def _stamped(data: bytes, inventory: Inventory) -> bytes:
     """Return a file's content with the inventory's id and revision in a comment on its last line."""
-    text = data.decode(_encoding(data))
+    encoding = yaml_file.encoding_of(data)
+    text = data.decode(encoding)
     newline = "\r\n" if "\r\n" in text else "\n"
     text = _STAMP_LINE.sub("", text)
     if inventory.id or inventory.revision:
         text += "" if text.endswith("\n") else newline
         text += _STAMP.format(id=inventory.id, revision=inventory.revision) + newline
-    return text.encode(_encoding(data))
-
-
-def _encoding(data: bytes) -> str:
-    """Return the codec for a file's content. It keeps a byte order mark as a character, so saving preserves it."""
-    return {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}.get(data[:2], "utf-8")
+    return text.encode(encoding)
 
 
 def _converted(value: object, kind: Any, field: str) -> Any:

@@ -93,6 +93,6 @@ async def test_a_command_saves_the_password_unless_it_is_a_masters_or_a_tenants(
     await save_or_remind(Mock(), tmp_path / "admin.kubeconfig", tmp_path)
     assert "Keep a copy outside the cluster" in capsys.readouterr().out
     await save_or_remind(Mock(), kubeconfig, tmp_path)
-    assert (capsys.readouterr(), saved_keys.passwords(saved_keys.places(), "/mnt/a")) == (("", ""), [])
+    assert (capsys.readouterr(), saved_keys.passwords(saved_keys.places(), "/mnt/a", report=print)) == (("", ""), [])
     await save_or_remind(Mock(), kubeconfig, tmp_path)
     assert passwords_for("/mnt/a", None).known == ["1"]

@@ -209,7 +209,7 @@ def expects_ignored_files(folder: Path) -> bool:
     for parent in (folder, *folder.parents):
         prefix = "" if parent == folder else f"{folder.relative_to(parent)}/"
         if (file := parent / ".gitignore").is_file():
-            rules = (line.strip().strip("/") + "/" for line in file.read_text(errors="replace").splitlines())
+            rules = (line.strip().strip("/") + "/" for line in file.read_text("utf-8-sig", "replace").splitlines())
             named = (rule for rule in rules if rule.startswith(prefix) and not rule.startswith(("#", "!", "/")))
             if any(PurePosixPath(rule).name not in _LITTER for rule in named):
                 return True

@@ -77,7 +77,6 @@ def test_a_host_from_the_command_line_has_the_restrictions_too(tmp_path):
     [
         b"ada:secret",
         b"\xef\xbb\xbfada:secret\r\n",
-        "ada:secret\r\n".encode("utf-16"),
         b"# we\n\nada: secret \n",
     ],
 )

@@ -114,7 +114,11 @@ def test_a_closed_standard_input_is_no_terminal(monkeypatch: pytest.MonkeyPatch)
     [
         ("cluster restore /backup m1 --password-file ./absent", "--password-file absent: no such file or directory"),
         ("cluster up m1 --sudo-password-file=folder", "--sudo-password-file folder: is a directory"),
-        ("cluster up m1 --sudo-password-file binary", "--sudo-password-file binary: the file is not text in UTF-8"),
+        (
+            "cluster up m1 --sudo-password-file binary",
+            "--sudo-password-file binary, line 1: this is not UTF-8 text\n"
+            "  save the file as UTF-8 in your editor, and try again",
+        ),
         ("simulate absent", "cannot read absent: no such file or directory"),
     ],
 )

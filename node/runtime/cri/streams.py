@@ -22,7 +22,8 @@ from kybern.spdy.frames import SpdyError
 from kybern.spdy.session import Session, Stream
 from kybern.tasks import spawn
 from node.runtime.cri.leftovers import Leftovers
-from node.runtime.docker.http import EngineHttp, EngineResponse
+from node.runtime.docker.endpoint import Endpoint
+from node.runtime.docker.streams import Duplex
 from node.runtime.interface import ContainerRuntimeError, Output, ProcessStream
 from node.runtime.last_output import saving_the_end
 from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient, unavailable_error
@@ -51,19 +52,18 @@ class MainProcess:
 class _Connection:
     """An upgraded connection, as a SPDY session wants it."""
 
-    def __init__(self, response: EngineResponse) -> None:
-        self._answer = response
+    def __init__(self, connection: Duplex) -> None:
+        self._connection = connection
 
     async def read(self) -> bytes:
         try:
-            return await self._answer.reader.read(_CHUNK_SIZE)
+            return await self._connection.read()
         except OSError:
             return b""
 
     async def write(self, data: bytes) -> None:
         try:
-            self._answer.writer.write(data)
-            await self._answer.writer.drain()
+            await self._connection.write(data)
         except OSError as error:
             raise ConnectionResetError(str(error)) from error
 
@@ -92,16 +92,15 @@ async def connect(
         raise ContainerRuntimeError(
             f"the runtime serves streams at {url!r}; TLS is not supported, so turn off enable_tls_streaming"
         )
-    http = EngineHttp(f"tcp://{parts.hostname}:{parts.port or 80}")
-    headers = {"Connection": "Upgrade", "Upgrade": "SPDY/3.1", "X-Stream-Protocol-Version": _PROTOCOL}
-    response = await http.open("POST", parts.path, headers=headers)
-    if response.status != 101:
-        response.close()
-        raise ContainerRuntimeError(f"the runtime does not serve streams: HTTP {response.status}")
-    if main_process is not None:
+    from node.runtime.docker.stream_client import StreamClient  # noqa: PLC0415 - aiohttp is loaded at the first use
+
+    streams = StreamClient(Endpoint(host=parts.hostname or "localhost", port=parts.port or 80))
+    headers = {"Upgrade": "SPDY/3.1", "X-Stream-Protocol-Version": _PROTOCOL}
+    connection = await streams.upgrade(parts.path, headers=headers)
+    if main_process is not None and (writer := connection.writer) is not None:
         # The kernel would let the buffer grow beyond what `saving_the_end` reads ahead.
-        response.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
-    process = CriProcess(response, main_process, half_closes=half_closes)
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
+    process = CriProcess(connection, main_process, half_closes=half_closes)
     try:
         await process.begin(request, pipes)
     except ConnectionError as error:
@@ -113,12 +112,12 @@ async def connect(
 class CriProcess(ProcessStream):
     """`ProcessStream` over SPDY."""
 
-    def __init__(self, response: EngineResponse, main_process: MainProcess | None, *, half_closes: bool = True) -> None:
-        self._answer = response
+    def __init__(self, connection: Duplex, main_process: MainProcess | None, *, half_closes: bool = True) -> None:
+        self._connection = connection
         self._half_closes = half_closes
         self._detached = False
         self.leftovers = Leftovers()
-        self._session = Session(_Connection(response))
+        self._session = Session(_Connection(connection))
         self._main_process = main_process
         self._running: asyncio.Task[None] | None = None
         self._streams: dict[str, Stream] = {}
@@ -218,7 +217,7 @@ class CriProcess(ProcessStream):
 
     @override
     async def close(self) -> None:
-        self._answer.close()
+        self._connection.close()
         self.leftovers.close()
         tasks = [task for task in (self._running, self._outcome) if task is not None]
         for task in tasks:

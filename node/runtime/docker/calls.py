@@ -3,12 +3,36 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Mapping
 from typing import Any
 
 from docker import APIClient
 from docker.errors import APIError, NotFound
+from requests import Response
 
 from node.runtime import pause
+
+
+def ping(client: APIClient) -> str:
+    """The header `Server` of the engine's answer to a ping. docker-py's own `ping` drops the headers."""
+    return str(_get_unversioned(client, "/_ping").headers.get("Server", ""))
+
+
+def version(client: APIClient) -> dict[str, Any]:
+    """The versions of the engine and its API."""
+    return dict(client.version(api_version=False))
+
+
+def info(client: APIClient) -> dict[str, Any]:
+    """The engine's description, in the engine's newest API: only API 1.46 and later name containerd's socket."""
+    return dict(_get_unversioned(client, "/info").json())
+
+
+def _get_unversioned(client: APIClient, path: str) -> Response:
+    response = client.get(client.base_url + path)
+    if not response.ok:
+        raise APIError(response.reason, response, response.text.strip())
+    return response
 
 
 def create(client: APIClient, body: dict[str, Any], name: str | None) -> str:
@@ -35,14 +59,73 @@ def create_and_start(client: APIClient, body: dict[str, Any], name: str) -> str:
         raise
 
 
+def list_containers(client: APIClient, filters: Mapping[str, Any], size: bool) -> list[dict[str, Any]]:
+    """All containers that match, running or not."""
+    return list(client.containers(all=True, size=size, filters=dict(filters)))
+
+
+def inspect(client: APIClient, container_id: str) -> dict[str, Any]:
+    """A container's description."""
+    return dict(client.inspect_container(container_id))
+
+
+def update(client: APIClient, container_id: str, limits: Mapping[str, Any]) -> None:
+    """Change a container's limits."""
+    client.update_container(container_id, **limits)
+
+
+def stats(client: APIClient, container_id: str) -> dict[str, Any]:
+    """What a container uses."""
+    return dict(client.stats(container_id, stream=False, one_shot=True))
+
+
+def kill(client: APIClient, container_id: str, signal: str) -> None:
+    """Send a signal to a container."""
+    client.kill(container_id, signal)
+
+
+def stop(client: APIClient, container_id: str, grace_seconds: int) -> None:
+    """Stop a container, unless it is gone."""
+    with contextlib.suppress(NotFound):
+        client.stop(container_id, grace_seconds)
+
+
+def remove(client: APIClient, container_id: str) -> None:
+    """Remove a container by force, unless it is gone."""
+    with contextlib.suppress(NotFound):
+        try:
+            client.remove_container(container_id, force=True, v=True)
+        except APIError as error:
+            # A forced removal has only one conflict: another is in progress. Wait for it.
+            if error.status_code != 409:
+                raise
+            client.wait(container_id, condition="removed")
+
+
+def describe_image(client: APIClient, reference: str) -> dict[str, Any]:
+    """The description of an image that must exist."""
+    return dict(client.inspect_image(reference))  # type: ignore[no-untyped-call]
+
+
 def inspect_image(client: APIClient, reference: str) -> dict[str, Any] | None:
     """An image's description; None if there is no such image."""
     try:
-        return dict(client.inspect_image(reference))  # type: ignore[no-untyped-call]
-    except APIError as error:
-        if error.response is not None and error.response.status_code == 404:
-            return None
-        raise
+        return describe_image(client, reference)
+    except NotFound:
+        return None
+
+
+def ask_registry(client: APIClient, reference: str, credentials: Mapping[str, str]) -> None:
+    """Fail unless the registry shows the image to these credentials."""
+    # With None in place of empty credentials, docker-py would send the logins of the agent's own user.
+    client.inspect_distribution(reference, dict(credentials))  # type: ignore[no-untyped-call]
+
+
+def rename_image(client: APIClient, current: str, new: str) -> None:
+    """Give an image the full name and tag `new` in place of `current`."""
+    repository, _, tag = new.rpartition(":")
+    client.tag(current, repository, tag)
+    client.remove_image(current, noprune=True)
 
 
 def list_images(client: APIClient) -> list[dict[str, Any]]:

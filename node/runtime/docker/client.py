@@ -1,27 +1,24 @@
 """Calls a Docker engine in the version of the API that it has, and notes when it is unavailable.
 
-docker-py makes the short calls, in a small thread pool. Calls that stream or wait (logs, exec, attach, events, pulls,
-stops, removals) run on the event loop (`http.py`).
+docker-py makes the calls, in threads (`calls.py`). aiohttp opens the streams (`stream_client.py`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import platform
-import threading
-from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
-
-from docker import APIClient
-from docker.errors import APIError, DockerException
 
 from kybern.config.models import DockerRuntime as DockerConfig
 from node.runtime import pod_cgroups
-from node.runtime.docker import convert, timeouts
-from node.runtime.docker.http import EngineError, EngineHttp, unavailable_error
+from node.runtime.docker import calls, convert, timeouts
+from node.runtime.docker.caller import Caller
+from node.runtime.docker.endpoint import Endpoint
+from node.runtime.docker.errors import EngineError, deadline_error, unavailable_error
+from node.runtime.docker.stream_client import StreamClient
 from node.runtime.interface import (
     ContainerRuntimeError,
     RuntimeVersion,
@@ -29,6 +26,12 @@ from node.runtime.interface import (
 
 T = TypeVar("T")
 
+# The pool starts a thread only when none is idle. The limit is far above what the pods of a node wait for at one time,
+# so that no call queues behind those of containers that hang or take long to stop.
+_MAX_THREADS = 4096
+_MAX_IDLE_CALLERS = 8
+# Until the engine has told its version, the client needs some version, although those calls have none in their path.
+_FIRST_API = "1.41"
 _ANNOTATIONS_API = (1, 43)
 _RECURSIVE_API = (1, 44)
 _RECURSIVE_KERNEL = (5, 12)
@@ -37,13 +40,16 @@ _RECURSIVE_KERNEL = (5, 12)
 class EngineClient:
     """The connections to one engine, and what it has said of itself."""
 
-    def __init__(self, config: DockerConfig, threads: int) -> None:
+    def __init__(self, config: DockerConfig) -> None:
         self._config = config
-        self.http = EngineHttp(config.endpoint)
-        self._pool = ThreadPoolExecutor(threads, thread_name_prefix="docker")
-        self._local = threading.local()
-        self._clients: list[APIClient] = []
-        self._api = ""
+        self._endpoint = Endpoint.parse(config.endpoint)
+        self.streams = StreamClient(self._endpoint)
+        self._pool = ThreadPoolExecutor(_MAX_THREADS, thread_name_prefix="docker")
+        self._idle: list[Caller] = []
+        self._busy: set[Caller] = set()
+        self._api = _FIRST_API
+        # After an outage `_api` keeps its value, because pods that are starting meanwhile still read it.
+        self._is_api_known = False
         self._version = ""
         self._server_header = ""
         # 0 until the engine has answered.
@@ -55,20 +61,14 @@ class EngineClient:
 
         For `/version` the engine starts two programs, so that is asked only when a ping shows another engine.
         """
-        try:
-            ping = await self.http.open("GET", "/_ping", answer_seconds=timeouts.HEALTH)
-            ping.close()
-            server = ping.headers.get("server", "")
-            if not self._api or not server or server != self._server_header:
-                response = await self.http.call("GET", "/version", seconds=timeouts.HEALTH)
-                self._api = convert.api_version(response["ApiVersion"], response.get("MinAPIVersion", ""))
-                self._version, self._server_header = response["Version"], server
-        except ContainerRuntimeError:
-            # It may come back as another version.
-            self._api = ""
-            raise
+        server = await self._in_thread(calls.ping, (), timeouts.HEALTH)
+        if not self._is_api_known or not server or server != self._server_header:
+            self._is_api_known = False
+            response = await self._in_thread(calls.version, (), timeouts.HEALTH)
+            self._api = convert.api_version(response["ApiVersion"], response.get("MinAPIVersion", ""))
+            self._version, self._server_header, self._is_api_known = response["Version"], server, True
         if self.cgroup_version == 0:
-            info = await self.http.call("GET", f"/v{self._api}/info", seconds=timeouts.REQUEST)
+            info = await self._in_thread(calls.info, (), timeouts.REQUEST)
             self.cgroup_version = int(info.get("CgroupVersion") or 1)
             self._systemd_cgroups = info.get("CgroupDriver") == "systemd"
         name, version = "docker", self._version
@@ -91,26 +91,16 @@ class EngineClient:
         return api >= _RECURSIVE_API and kernel >= _RECURSIVE_KERNEL
 
     async def call(self, work: Callable[..., T], *arguments: Any, seconds: float = timeouts.REQUEST) -> T:
-        """Run a function of `calls.py` with a docker-py client, in a thread, within `seconds`."""
-        api = await self.api_version()
-        loop = asyncio.get_running_loop()
-        try:
-            # The thread's own timeout ends the work; this one ends the wait for a free thread as well.
-            async with asyncio.timeout(seconds + timeouts.HEALTH):
-                return await loop.run_in_executor(self._pool, self._in_thread, api, work, arguments, seconds)
-        except TimeoutError as error:
-            self._api = ""
-            raise unavailable_error(f"has not answered in {seconds:g} s") from error
-        except ContainerRuntimeError as failure:
-            if failure.unavailable:
-                self._api = ""
-            raise
-        except RuntimeError as error:
-            raise unavailable_error("is not in use any more", error) from error
+        """Run a function of `calls.py` with a docker-py client, in a thread, within `seconds`.
+
+        A timeout or a cancellation closes the call's connection, which frees its thread.
+        """
+        await self.api_version()
+        return await self._in_thread(work, arguments, seconds)
 
     async def api_version(self) -> str:
         """The version of the API that both sides have; asks the engine if it is not known."""
-        if not self._api:
+        if not self._is_api_known:
             await self.version()
         return self._api
 
@@ -118,40 +108,52 @@ class EngineClient:
         """A path of the API, with its version."""
         return f"/v{await self.api_version()}{path}"
 
-    async def get(self, path: str, query: Mapping[str, Any] | None = None) -> Any:
-        """For the reads that follow every change: on the loop they cost a third of what they do through docker-py."""
+    def close(self) -> None:
+        """End the calls and their threads, and close the connections."""
+        self._pool.shutdown(wait=False)
+        for caller in self._busy:
+            caller.abort()
+        while self._idle:
+            self._idle.pop().close()
+
+    async def _in_thread(self, work: Callable[..., T], arguments: tuple[Any, ...], seconds: float) -> T:
+        caller = self._take_caller()
         try:
-            return await self.http.call("GET", await self.versioned(path), query, seconds=timeouts.REQUEST)
+            running = self._pool.submit(caller.run, work, *arguments)
+        except RuntimeError as error:
+            # If no thread could be started, the call is queued all the same, and must not be made later.
+            caller.abort()
+            caller.close()
+            raise unavailable_error("cannot be called", error) from error
+        self._busy.add(caller)
+        try:
+            async with asyncio.timeout(seconds):
+                return await asyncio.wrap_future(running)
+        except TimeoutError as error:
+            self._is_api_known = False
+            raise deadline_error(seconds, f"the call {work.__name__}") from error
         except ContainerRuntimeError as failure:
             if failure.unavailable:
-                self._api = ""
+                # The engine may come back as another version.
+                self._is_api_known = False
             raise
+        finally:
+            self._release(caller, running)
 
-    def close(self) -> None:
-        """End the threads and close their connections."""
-        self._pool.shutdown(wait=False, cancel_futures=True)
-        for client in self._clients:
-            client.close()
-        self._clients.clear()
+    def _take_caller(self) -> Caller:
+        while self._idle:
+            if (caller := self._idle.pop()).api == self._api:
+                return caller
+            caller.close()
+        return Caller(self._endpoint, self._api)
 
-    def _in_thread(self, api: str, work: Callable[..., T], arguments: tuple[Any, ...], seconds: float) -> T:
-        client = getattr(self._local, "client", None)
-        try:
-            if client is None or client.api_version != api:
-                # docker-py keeps a connection for each URL, and each container has URLs of its own.
-                client = APIClient(self._config.endpoint, version=api, timeout=math.ceil(seconds), num_pools=1)
-                # Neither proxies nor .netrc of the environment have anything to do with the engine.
-                client.trust_env = False
-                self._local.client = client
-                self._clients.append(client)
-            client.timeout = math.ceil(seconds)
-            return work(client, *arguments)
-        except APIError as error:
-            status = error.response.status_code if error.response is not None else 500
-            raise EngineError(status, str(error.explanation or error)) from error
-        # requests' errors are OSErrors: refused, closed, or no answer in time.
-        except (DockerException, OSError) as error:
-            raise unavailable_error("does not answer", error) from error
+    def _release(self, caller: Caller, running: Future[T]) -> None:
+        self._busy.remove(caller)
+        if running.done() and not caller.is_aborted and len(self._idle) < _MAX_IDLE_CALLERS:
+            self._idle.append(caller)
+        else:
+            caller.abort()
+            running.add_done_callback(lambda _: caller.close())
 
 
 @contextlib.contextmanager

@@ -317,17 +317,17 @@ def label_filter(kind: str, **more: str) -> Mapping[str, list[str]]:
     return {"label": [f"{KIND}={kind}", *(f"{LABEL}{name}={value}" for name, value in more.items())]}
 
 
-def update_body(limits: ContainerResources) -> dict[str, Any]:
-    """The body of POST /containers/ID/update. What is zero there stays as it was.
+def update_arguments(limits: ContainerResources) -> dict[str, Any]:
+    """The arguments of docker-py's `update_container`. What is zero there stays as it was.
 
     So no CPU limit is -1. Docker refuses that value for memory, but a resize never takes a limit away.
     """
     return {
-        "CpuShares": limits.cpu_shares,
-        "CpuPeriod": limits.cpu_period_us or 100_000,
-        "CpuQuota": limits.cpu_quota_us or -1,
-        "Memory": _memory(limits),
-        "MemorySwap": _memory(limits),
+        "cpu_shares": limits.cpu_shares,
+        "cpu_period": limits.cpu_period_us or 100_000,
+        "cpu_quota": limits.cpu_quota_us or -1,
+        "mem_limit": _memory(limits),
+        "memswap_limit": _memory(limits),
     }
 
 

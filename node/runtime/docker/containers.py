@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any
 
 from kybern.clock import Clock
+from node.runtime.docker import calls, convert, timeouts
 from node.runtime.docker import config as docker_config
-from node.runtime.docker import convert, timeouts
 from node.runtime.docker.client import EngineClient, with_reason
-from node.runtime.docker.http import ConnectionLostError, EngineError, unavailable_error
+from node.runtime.docker.errors import ConnectionLostError, EngineError, unavailable_error
 from node.runtime.docker.streams import json_lines
 from node.runtime.interface import (
     ContainerRuntimeError,
@@ -32,10 +32,6 @@ _KILLED = 137
 # Seconds between signals to a container whose exit was missed. The engine waits 10 s after each.
 _SIGNAL_INTERVAL = 30.0
 _STATE_AFTER = {"start": ContainerState.RUNNING, "die": ContainerState.EXITED, "destroy": None}
-
-
-class _NotFoundError(EngineError):
-    """There is no such container: what should be done has been done."""
 
 
 class Containers:
@@ -56,10 +52,11 @@ class Containers:
 
     async def start(self, container_id: str) -> None:
         """Start a container that was created."""
-        path = await self._client.versioned(f"/containers/{container_id}/start")
+        # The version is asked first, because a connection that is lost meanwhile has interrupted no start.
+        await self._client.api_version()
         try:
             with with_reason("RunContainerError"):
-                await self._client.http.call("POST", path, seconds=timeouts.START)
+                await self._client.call(calls.start, container_id, seconds=timeouts.START)
         except ConnectionLostError:
             self.interrupted.add(container_id)
             raise
@@ -80,37 +77,26 @@ class Containers:
 
     async def stop(self, container_id: str, grace_seconds: float) -> None:
         """Stop a container, unless it is gone."""
-        path = await self._client.versioned(f"/containers/{container_id}/stop")
         seconds = docker_config.stop_seconds(grace_seconds)
-        with contextlib.suppress(_NotFoundError):
-            await self._call_waiting("POST", path, {"t": seconds}, seconds + timeouts.START)
+        await self._client.call(calls.stop, container_id, seconds, seconds=seconds + timeouts.START)
         # The engine may answer before its list shows the exit.
         for cache in self._inspect_cache.values():
             cache.pop(container_id, None)
 
     async def remove(self, container_id: str) -> None:
         """Remove a container by force, unless it is gone."""
-        path = await self._client.versioned(f"/containers/{container_id}")
-        try:
-            with contextlib.suppress(_NotFoundError):
-                await self._call_waiting("DELETE", path, {"force": 1, "v": 1}, timeouts.START)
-        except EngineError as error:
-            # A forced removal has only one conflict: another is in progress. Wait for it.
-            if error.status != 409:
-                raise
-            with contextlib.suppress(_NotFoundError):
-                await self._call_waiting("POST", f"{path}/wait", {"condition": "removed"}, timeouts.START)
+        await self._client.call(calls.remove, container_id, seconds=timeouts.START)
         self.interrupted.discard(container_id)
         for kind in self._inspect_cache.values():
             kind.pop(container_id, None)
 
     async def find(self, filters: Mapping[str, Any]) -> list[dict[str, Any]]:
         """The list's entries of all containers that match, running or not."""
-        return list(await self._client.get("/containers/json", {"all": 1, "filters": json.dumps(filters)}))
+        return await self._client.call(calls.list_containers, filters, False)
 
     async def inspect(self, container_id: str) -> dict[str, Any]:
         """The parts of a container's description that are used."""
-        inspected = await self._client.get(f"/containers/{container_id}/json")
+        inspected = await self._client.call(calls.inspect, container_id)
         # The rest, several kilobytes each, is of no use here.
         config = {key: inspected["Config"].get(key) for key in ("Labels", "Tty", "StdinOnce")}
         return {**{key: inspected[key] for key in ("Id", "Created", "Image", "State", "LogPath")}, "Config": config}
@@ -143,35 +129,38 @@ class Containers:
         filters = {"type": ["container"], "event": list(_STATE_AFTER), "label": [docker_config.KIND]}
         path = await self._client.versioned("/events")
         query = {"since": since, "filters": json.dumps(filters)}
-        response = await self._client.http.open("GET", path, query, answer_seconds=timeouts.HEALTH)
-        lines = json_lines(response)
-        waiting: asyncio.Future[Any] | None = None
-        try:
-            while True:
-                waiting = asyncio.ensure_future(anext(lines, None))
-                while not (await asyncio.wait({waiting}, timeout=timeouts.EVENTS_IDLE))[0]:
-                    await self._client.version()
-                event = waiting.result()
-                if event is None:
-                    raise unavailable_error("has ended its events")
+        async with self._client.streams.open("GET", path, query, answer_seconds=timeouts.HEALTH) as body:
+            lines = json_lines(body)
+            while (event := await self._next_event(lines)) is not None:
                 actor = event.get("Actor") or {}
                 for cache in self._inspect_cache.values():
                     cache.pop(actor.get("ID", ""), None)
                 pod = convert.pod_of(actor.get("Attributes") or {})
                 if pod is not None:
                     yield RuntimeEvent(pod, actor.get("ID", ""), _STATE_AFTER.get(event.get("Action", "")))
+        raise unavailable_error("has ended its events")
+
+    async def _next_event(self, lines: AsyncIterator[Any]) -> Any:
+        """The next event, or None at the end. During a silence, the engine must show that it does not hang."""
+        waiting = asyncio.ensure_future(anext(lines, None))
+        try:
+            while not (await asyncio.wait({waiting}, timeout=timeouts.EVENTS_IDLE))[0]:
+                await self._client.version()
+            return waiting.result()
         finally:
-            if waiting is not None and not waiting.done():
-                waiting.cancel()
-                await asyncio.wait({waiting})
-            response.close()
+            waiting.cancel()
+            await asyncio.gather(waiting, return_exceptions=True)
 
     async def ended(self, container_id: str) -> None:
         """Wait until the container has exited or is gone, even across engine restarts."""
         while True:
             try:
                 path = await self._client.versioned(f"/containers/{container_id}/wait")
-                await self._client.http.call("POST", path, {"condition": "not-running"}, seconds=None)
+                # This wait lasts as long as somebody follows the log, so it must not hold a thread.
+                query = {"condition": "not-running"}
+                async with self._client.streams.open("POST", path, query, answer_seconds=None) as body:
+                    async for _ in body:
+                        pass
             except ContainerRuntimeError as failure:
                 if not failure.unavailable:
                     return
@@ -181,10 +170,8 @@ class Containers:
 
     async def stats(self, container_id: str) -> tuple[int, int] | None:
         """Nanoseconds of CPU and bytes of working set, as the engine has them."""
-        query = {"stream": 0, "one-shot": 1}
         try:
-            path = await self._client.versioned(f"/containers/{container_id}/stats")
-            inspected = await self._client.http.call("GET", path, query, seconds=timeouts.REQUEST)
+            inspected = await self._client.call(calls.stats, container_id)
             memory = inspected["memory_stats"]
             details = memory.get("stats") or {}
             inactive = details.get("total_inactive_file") or details.get("inactive_file") or 0
@@ -192,14 +179,6 @@ class Containers:
         except (EngineError, KeyError):
             # It has ended meanwhile: no figures.
             return None
-
-    async def _call_waiting(self, method: str, path: str, query: Mapping[str, Any], seconds: float) -> None:
-        try:
-            await self._client.http.call(method, path, query, seconds=seconds)
-        except EngineError as error:
-            if error.gone:
-                raise _NotFoundError(error.status, str(error)) from error
-            raise
 
     async def _inspect_cached(self, kind: str, listed: Mapping[str, Any]) -> dict[str, Any] | None:
         cached = self._inspect_cache[kind].get(listed["Id"])
@@ -246,8 +225,7 @@ class Containers:
         # Without an answer, the engine may still have taken the signal.
         with contextlib.suppress(ContainerRuntimeError):
             try:
-                path = await self._client.versioned(f"/containers/{container_id}/kill")
-                await self._client.http.call("POST", path, {"signal": "CONT"}, seconds=timeouts.HEALTH)
+                await self._client.call(calls.kill, container_id, "CONT", seconds=timeouts.HEALTH)
             except EngineError:
                 self._signalled.pop(container_id, None)
 

@@ -6,9 +6,12 @@ import asyncio
 import io
 import tarfile
 
-from node.runtime.docker.http import RESPONSE_TIMEOUT, EngineError, EngineHttp
+from node.runtime.docker.client import EngineClient
+from node.runtime.docker.errors import EngineError
+from node.runtime.docker.streams import read_up_to
 from node.runtime.interface import MAX_IMAGE_FILE_BYTES, ContainerRuntimeError
 
+_READ_TIMEOUT = 30.0
 _TAR_OVERHEAD = 16 * 1024
 _MAX_ID = 2**31 - 1
 # Far more than images have, and far fewer than the kernel refuses.
@@ -26,25 +29,24 @@ def memberships(user: str, passwd: str, group: str) -> tuple[int, ...]:
     ]
 
 
-async def read_file(http: EngineHttp, container_path: str, path: str) -> str:
+async def read_file(client: EngineClient, container_path: str, path: str) -> str:
     """A file of a container that has not run; empty when it has none. `container_path` is its path in the API.
 
     Raises:
         ContainerRuntimeError: when the engine fails.
     """
     try:
-        response = await http.open("GET", f"{container_path}/archive", {"path": path})
+        async with (
+            client.streams.open("GET", f"{container_path}/archive", {"path": path}) as body,
+            asyncio.timeout(_READ_TIMEOUT),
+        ):
+            return first_file(await read_up_to(body, MAX_IMAGE_FILE_BYTES + _TAR_OVERHEAD))
     except EngineError as error:
         if error.status != 404:
             raise
         return ""
-    try:
-        async with asyncio.timeout(RESPONSE_TIMEOUT):
-            return first_file(await response.read(MAX_IMAGE_FILE_BYTES + _TAR_OVERHEAD))
     except TimeoutError as error:
         raise ContainerRuntimeError(f"the image's {path} cannot be read", reason="CreateContainerError") from error
-    finally:
-        response.close()
 
 
 def first_file(archive: bytes) -> str:

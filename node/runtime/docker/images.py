@@ -72,7 +72,7 @@ class Images:
 
     async def directory(self) -> Path:
         """Where the engine keeps images."""
-        info = await self._client.http.call("GET", await self._client.versioned("/info"), seconds=timeouts.REQUEST)
+        info = await self._client.call(calls.info)
         if uses_containerd_store(info) and await asyncio.to_thread(_CONTAINERD_ROOT.is_dir):
             return _CONTAINERD_ROOT
         return Path(info["DockerRootDir"])
@@ -81,8 +81,7 @@ class Images:
         """Pull an image; see `Runtime.pull_image`."""
         with with_reason("ErrImagePull", gone=False):
             present = bool(parse(reference).digest) and await self.get(reference) is not None
-            api = await self._client.versioned("")
-            digest = await pull.pull(self._client.http, api, reference, auth, present=present)
+            digest = await pull.pull(self._client, reference, auth, present=present)
         image = await self.get(reference)
         if image is None:
             raise ContainerRuntimeError(f"{reference} is missing after a successful pull", reason="ErrImagePull")
@@ -91,8 +90,7 @@ class Images:
 
     async def layers(self, image_id: str) -> Sequence[Layer]:
         """See `LayerStore`."""
-        # Without a version in the path, because only API 1.46 and later name containerd's socket.
-        info = await self._client.http.call("GET", "/info", seconds=timeouts.REQUEST)
+        info = await self._client.call(calls.info)
         if uses_containerd_store(info) and (containerd := info.get("Containerd")):
             from node.runtime.rpc.client import CriClient  # noqa: PLC0415 - loaded at the first use
             from node.runtime.rpc.image_store import ImageStore  # noqa: PLC0415
@@ -134,9 +132,7 @@ class Images:
 
     async def rename(self, current: str, new: str) -> None:
         """Give an image the full name and tag `new` in place of `current`."""
-        images, (repository, _, tag) = await self._client.versioned("/images"), new.rpartition(":")
-        await self._client.http.call("POST", f"{images}/{current}/tag", {"repo": repository, "tag": tag})
-        await self._client.http.call("DELETE", f"{images}/{current}", {"noprune": 1}, seconds=timeouts.START)
+        await self._client.call(calls.rename_image, current, new, seconds=timeouts.START)
         for digests in self._tag_digests.values():
             if current in digests:
                 digests[new] = digests.pop(current)
@@ -144,16 +140,12 @@ class Images:
     async def export(self, reference: str, directory: Path) -> None:
         """See `ImageExporter`."""
         with with_reason("ErrImagePull"):
-            async with self._files_of(reference) as path:
-                response = await self._client.http.open("GET", f"{path}/export", None)
-                try:
-                    await unpack(response.body(), directory)
-                finally:
-                    response.close()
+            async with self._files_of(reference) as path, self._client.streams.open("GET", f"{path}/export") as body:
+                await unpack(body, directory)
 
     async def config(self, image_id: str) -> bytes:
         """See `ImageReader.image_config`."""
-        inspected = await self._client.get(f"/images/{image_id}/json")
+        inspected = await self._client.call(calls.describe_image, image_id)
         platform = {"os": inspected.get("Os"), "architecture": inspected.get("Architecture")}
         return json.dumps({"config": inspected.get("Config"), **platform}).encode()
 
@@ -161,7 +153,7 @@ class Images:
     async def files(self, image_id: str, scratch: Path) -> AsyncIterator[ImageFiles]:
         """See `ImageReader.image_files`."""
         async with self._files_of(image_id) as path:
-            yield ArchivedImage(self._client.http, path, scratch)
+            yield ArchivedImage(self._client, path, scratch)
 
     async def with_groups(self, config: ContainerConfig) -> ContainerConfig:
         """The configuration with the groups that its image gives the user; see `groups.py`."""
@@ -171,9 +163,7 @@ class Images:
             return config
         if (ids := self._image_groups.get((image.id, user))) is None:
             async with self._files_of(image.id) as path:
-                files = [
-                    await groups.read_file(self._client.http, path, name) for name in ("/etc/passwd", "/etc/group")
-                ]
+                files = [await groups.read_file(self._client, path, name) for name in ("/etc/passwd", "/etc/group")]
             ids = self._image_groups[image.id, user] = await asyncio.to_thread(groups.memberships, user, *files)
         together = tuple(dict.fromkeys((*ids, *config.security.supplemental_groups)))
         return replace(config, security=replace(config.security, supplemental_groups=together))
@@ -182,8 +172,7 @@ class Images:
     async def _files_of(self, image: str) -> AsyncIterator[str]:
         """The API's path of a container that never starts, and so has the image's files."""
         body = {"Image": image, "Entrypoint": ["-"], "Labels": {docker_config.KIND: docker_config.KIND_TRIAL}}
-        create = await self._client.versioned("/containers/create")
-        container_id = (await self._client.http.call("POST", create, None, body, seconds=timeouts.START))["Id"]
+        container_id = await self._client.call(calls.create, body, None, seconds=timeouts.START)
         try:
             yield await self._client.versioned(f"/containers/{container_id}")
         finally:

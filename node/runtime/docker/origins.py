@@ -15,7 +15,7 @@ import grpc
 from kybern.pb.cri.containerd_content_pb2 import InfoRequest
 from kybern.pb.cri.containerd_content_pb2_grpc import ContentStub
 from kybern.rpc.credentials import DIRECT_OPTIONS
-from node.runtime.docker import timeouts
+from node.runtime.docker import calls, timeouts
 from node.runtime.docker.client import EngineClient
 from node.runtime.interface import Image
 
@@ -42,8 +42,7 @@ class Origins:
         if not image.digests or image.id in self._from_registries:
             return image
         if self._containerd is None:
-            # Without a version in the path, because only API 1.46 and later name containerd's socket.
-            info = await self._client.http.call("GET", "/info", seconds=timeouts.REQUEST)
+            info = await self._client.call(calls.info)
             self._containerd = (info.get("Containerd") or {}) if uses_containerd_store(info) else {}
         if not self._containerd or (labels := await _labels(self._containerd, image.id)) is None:
             return image

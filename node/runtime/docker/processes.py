@@ -10,8 +10,8 @@ from typing import Any
 from node.runtime.docker import calls, timeouts
 from node.runtime.docker.client import EngineClient
 from node.runtime.docker.containers import Containers
-from node.runtime.docker.http import EngineError, EngineResponse
-from node.runtime.docker.streams import EngineProcess
+from node.runtime.docker.errors import EngineError
+from node.runtime.docker.streams import Duplex, EngineProcess
 from node.runtime.interface import (
     ContainerRuntimeError,
     ExecResult,
@@ -33,9 +33,9 @@ class Processes:
 
     async def run(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
         """A command that takes too long is killed."""
-        exec_id, response = await self._start_exec(container_id, command, tty=False, stdin=False)
+        exec_id, connection = await self._start_exec(container_id, command, tty=False, stdin=False)
         kept = bytearray()
-        process = self._exec_process(exec_id, response, tty=False)
+        process = self._exec_process(exec_id, connection, tty=False)
         try:
             async with asyncio.timeout(timeout):
                 async for output in process.output():
@@ -50,8 +50,8 @@ class Processes:
 
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
         """Start a command; see `Runtime.exec`."""
-        exec_id, response = await self._start_exec(container_id, command, tty=tty, stdin=stdin)
-        return self._exec_process(exec_id, response, tty=tty)
+        exec_id, connection = await self._start_exec(container_id, command, tty=tty, stdin=stdin)
+        return self._exec_process(exec_id, connection, tty=tty)
 
     async def attach(self, container_id: str, *, tty: bool, stdin: bool) -> ProcessStream:
         """Connect to a container's main process; see `Runtime.attach`."""
@@ -60,7 +60,7 @@ class Processes:
         half_closes = bool(config.get("StdinOnce")) and not config.get("Tty")
         query = {"stream": 1, "stdin": int(stdin), "stdout": 1, "stderr": 1}
         path = await self._client.versioned(f"/containers/{container_id}/attach")
-        response = await self._client.http.open("POST", path, query, upgrade=True)
+        connection = await self._client.streams.upgrade(path, query)
 
         async def result() -> int | None:
             state = (await self._containers.inspect(container_id))["State"]
@@ -72,7 +72,7 @@ class Processes:
         async def pid() -> int:
             return int(inspected["State"].get("Pid") or 0)
 
-        return EngineProcess(response, tty=tty, result=result, resize=resize, half_closes=half_closes, pid=pid)
+        return EngineProcess(connection, tty=tty, result=result, resize=resize, half_closes=half_closes, pid=pid)
 
     async def _running(self, container_id: str) -> Mapping[str, Any]:
         """What the engine says of a container that runs."""
@@ -83,19 +83,17 @@ class Processes:
 
     async def _start_exec(
         self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool
-    ) -> tuple[str, EngineResponse]:
+    ) -> tuple[str, Duplex]:
         try:
             exec_id = await self._client.call(calls.create_exec, container_id, list(command), tty, stdin)
             path = await self._client.versioned(f"/exec/{exec_id}/start")
-            return exec_id, await self._client.http.open(
-                "POST", path, None, {"Detach": False, "Tty": tty}, upgrade=True
-            )
+            return exec_id, await self._client.streams.upgrade(path, body={"Detach": False, "Tty": tty})
         except EngineError as error:
             if error.status == 409:
                 raise ContainerRuntimeError(str(error), reason="NotRunning") from error
             raise
 
-    def _exec_process(self, exec_id: str, response: EngineResponse, *, tty: bool) -> EngineProcess:
+    def _exec_process(self, exec_id: str, connection: Duplex, *, tty: bool) -> EngineProcess:
         async def result() -> int | None:
             inspected = await self._client.call(calls.inspect_exec, exec_id)
             return None if inspected.get("Running") or inspected.get("ExitCode") is None else int(inspected["ExitCode"])
@@ -106,7 +104,7 @@ class Processes:
         async def pid() -> int:
             return int((await self._client.call(calls.inspect_exec, exec_id)).get("Pid") or 0)
 
-        return EngineProcess(response, tty=tty, result=result, resize=resize, pid=pid)
+        return EngineProcess(connection, tty=tty, result=result, resize=resize, pid=pid)
 
     async def _kill_exec(self, exec_id: str, container_id: str) -> None:
         """The engine cannot end a command, and a probe that hangs would leave one behind each time."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import base64
-import json
 import re
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
 
-from node.runtime.docker.http import EngineError, EngineHttp, EngineResponse
+from docker.auth import encode_header
+
+from node.runtime.docker import calls
+from node.runtime.docker.client import EngineClient
+from node.runtime.docker.errors import EngineError
 from node.runtime.docker.streams import json_lines
 from node.runtime.interface import ContainerRuntimeError
 from node.runtime.references import parse
@@ -19,38 +21,34 @@ _PROGRESS_TIMEOUT = 120.0
 _DENIED = re.compile(r"no basic auth|unauthorized|authentication required|denied|forbidden", re.IGNORECASE)
 
 
-async def pull(http: EngineHttp, api: str, reference: str, auth: Mapping[str, str] | None, *, present: bool) -> str:
+async def pull(client: EngineClient, reference: str, auth: Mapping[str, str] | None, *, present: bool) -> str:
     """Returns the digest that the registry has given, if the engine tells it.
 
-    `api` is the prefix of the engine's paths; `present` says whether it has the image of a digest already.
+    `present` says whether the engine has the image of a digest already.
 
     Raises:
         ContainerRuntimeError: when the registry or the engine refuses, or the engine does not answer.
     """
     parsed = parse(reference)
-    headers = {}
-    if auth:
-        credentials = {"serveraddress": parsed.domain, **auth}
-        headers["X-Registry-Auth"] = base64.urlsafe_b64encode(json.dumps(credentials).encode()).decode()
+    credentials = {"serveraddress": parsed.domain, **auth} if auth else {}
     if parsed.digest:
         # The engine pulls a digest that it knows from its own cache, whatever the credentials. This asks the registry.
-        path = f"{api}/distribution/{parsed.repository}@{parsed.digest}/json"
+        name = f"{parsed.repository}@{parsed.digest}"
         try:
-            (await http.open("GET", path, None, headers=headers, answer_seconds=_PROGRESS_TIMEOUT)).close()
+            await client.call(calls.ask_registry, name, credentials, seconds=_PROGRESS_TIMEOUT)
         except EngineError as error:
             # Without the image the pull has to ask too, and it tries more ways, such as each mirror.
             if present or error.status in (401, 403) or _DENIED.search(str(error)):
                 raise
     query = {"fromImage": parsed.repository, "tag": parsed.digest or parsed.tag}
-    response = await http.open("POST", f"{api}/images/create", query, headers=headers, answer_seconds=_PROGRESS_TIMEOUT)
-    try:
-        return await _watch_pull(response, reference)
-    finally:
-        response.close()
+    headers = {"X-Registry-Auth": encode_header(credentials).decode()} if auth else {}
+    path = await client.versioned("/images/create")
+    async with client.streams.open("POST", path, query, headers=headers, answer_seconds=_PROGRESS_TIMEOUT) as body:
+        return await _watch_pull(body, reference)
 
 
-async def _watch_pull(response: EngineResponse, reference: str) -> str:
-    lines, digest = json_lines(response), ""
+async def _watch_pull(body: AsyncIterator[bytes], reference: str) -> str:
+    lines, digest = json_lines(body), ""
     while True:
         try:
             async with asyncio.timeout(_PROGRESS_TIMEOUT):

@@ -22,7 +22,7 @@ from node.runtime.docker import calls, convert, timeouts
 from node.runtime.docker import config as docker_config
 from node.runtime.docker.client import EngineClient, with_reason
 from node.runtime.docker.containers import Containers
-from node.runtime.docker.http import EngineError
+from node.runtime.docker.errors import EngineError
 from node.runtime.docker.images import Images
 from node.runtime.docker.processes import Processes
 from node.runtime.interface import (
@@ -58,9 +58,9 @@ _SANDBOX_GRACE = 2.0
 class DockerRuntime(Runtime):
     """`node.runtime.interface.Runtime` on a Docker engine."""
 
-    def __init__(self, config: DockerConfig, *, clock: Clock | None = None, threads: int = 8) -> None:
+    def __init__(self, config: DockerConfig, *, clock: Clock | None = None) -> None:
         self._clock = clock or SystemClock()
-        self._client = EngineClient(config, threads)
+        self._client = EngineClient(config)
         self._containers = Containers(self._client, self._clock)
         self._images = Images(self._client, self._containers, self._clock)
         self._processes = Processes(self._client, self._containers)
@@ -123,7 +123,7 @@ class DockerRuntime(Runtime):
         # The engine's cgroup driver decides the parent's name.
         await self._client.api_version()
         if (handler := config.runtime_handler) not in ("", "docker"):
-            runtimes = (await self._client.get("/info")).get("Runtimes") or {}
+            runtimes = (await self._client.call(calls.info)).get("Runtimes") or {}
             if handler not in runtimes:
                 text = f'no runtime for "{handler}" is configured: the Docker engine has {", ".join(sorted(runtimes))}'
                 raise ContainerRuntimeError(text, reason="CreatePodSandboxError")
@@ -188,7 +188,7 @@ class DockerRuntime(Runtime):
             group = self._cgroup_of(sandbox.pod, shared)
             if docker_config.POD_CGROUP in shared and config.pod_limits is not None:
                 await asyncio.to_thread(self._pod_groups.limit, group, config.pod_limits)
-            if cdi.requested(config) and not (await self._client.get("/info")).get("CDISpecDirs"):
+            if cdi.requested(config) and not (await self._client.call(calls.info)).get("CDISpecDirs"):
                 config = await asyncio.to_thread(cdi.inject, config)
             config = await self._images.with_groups(config)
             engine = docker_config.Engine(
@@ -196,17 +196,13 @@ class DockerRuntime(Runtime):
             )
             seccomp = await asyncio.to_thread(_seccomp, config.security.seccomp)
             body = docker_config.container_body(sandbox, shared, config, engine, seccomp)
-            # Not in the pool, whose few threads containers that hang would use up.
-            path, query = (
-                await self._client.versioned("/containers/create"),
-                {"name": docker_config.container_name(sandbox, config)},
-            )
-            created = await self._client.http.call("POST", path, query, body, seconds=timeouts.START)
+            name = docker_config.container_name(sandbox, config)
+            container_id = await self._client.call(calls.create, body, name, seconds=timeouts.START)
         if group.endswith(".slice") and not config.security.privileged:
-            await asyncio.to_thread(drop_ins.set_oom_policy, f"docker-{created['Id']}.scope")
+            await asyncio.to_thread(drop_ins.set_oom_policy, f"docker-{container_id}.scope")
         if docker_config.POD_CGROUP in shared:
-            self._pod_groups.created(created["Id"], group, config)
-        return str(created["Id"])
+            self._pod_groups.created(container_id, group, config)
+        return container_id
 
     @override
     async def start_container(self, container_id: str) -> None:
@@ -229,9 +225,8 @@ class DockerRuntime(Runtime):
 
     @override
     async def update_container(self, container_id: str, limits: ContainerResources) -> None:
-        path = await self._client.versioned(f"/containers/{container_id}/update")
         with with_reason("ResizeContainerError"):
-            await self._client.http.call("POST", path, body=docker_config.update_body(limits), seconds=timeouts.REQUEST)
+            await self._client.call(calls.update, container_id, docker_config.update_arguments(limits))
         # systemd resets it whenever it writes a group's limits.
         await self._adjust_cgroups(container_id)
 
@@ -250,14 +245,8 @@ class DockerRuntime(Runtime):
     @override
     async def layer_bytes(self) -> Mapping[str, int]:
         """The engine walks through the files."""
-        query = {
-            "all": 1,
-            "size": 1,
-            "filters": json.dumps(dict(docker_config.label_filter(docker_config.KIND_CONTAINER))),
-        }
-        listed = await self._client.http.call(
-            "GET", await self._client.versioned("/containers/json"), query, seconds=timeouts.START
-        )
+        filters = docker_config.label_filter(docker_config.KIND_CONTAINER)
+        listed = await self._client.call(calls.list_containers, filters, True, seconds=timeouts.START)
         return {item["Id"]: int(item.get("SizeRw") or 0) for item in listed}
 
     @override
@@ -353,7 +342,7 @@ class DockerRuntime(Runtime):
             )
 
     async def _offers_crun(self) -> bool:
-        return crun.is_offered_by_docker(await self._client.get("/info"))
+        return crun.is_offered_by_docker(await self._client.call(calls.info))
 
     async def _try_crun(self) -> None:
         # The pause image may have been pruned.

@@ -9,7 +9,7 @@ from typing import Any
 
 from typing_extensions import override
 
-from node.runtime.docker.http import EngineResponse, unavailable_error
+from node.runtime.docker.errors import unavailable_error
 from node.runtime.interface import ContainerRuntimeError, Output, ProcessStream
 from node.runtime.last_output import saving_the_end
 
@@ -19,6 +19,39 @@ _STDERR = 2
 # An exec's exit code is known a moment after its stream has ended.
 _MIN_POLL_DELAY = 0.005
 _MAX_POLL_DELAY = 0.5
+_CHUNK_SIZE = 64 * 1024
+
+
+class Duplex:
+    """An upgraded connection. It has no `writer` if the engine had closed it by the time that its head was read."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter | None) -> None:
+        self._reader = reader
+        self.writer = writer
+
+    async def read(self) -> bytes:
+        """The next bytes, or none at the end. Raises OSError when the connection has broken."""
+        return await self._reader.read(_CHUNK_SIZE)
+
+    async def write(self, data: bytes) -> None:
+        """Send bytes, and wait while the engine takes none. Raises OSError when the connection has ended."""
+        if self.writer is None:
+            raise ConnectionResetError("the connection has ended")
+        self.writer.write(data)
+        await self.writer.drain()
+
+    def write_eof(self) -> None:
+        """Close only the direction to the engine."""
+        if self.writer is not None and not self.writer.is_closing():
+            self.writer.write_eof()
+
+    def close(self, *, drop_unsent: bool = False) -> None:
+        """Close the connection, by default after all that was written has been sent."""
+        if self.writer is None:
+            return
+        if drop_unsent and self.writer.transport.get_write_buffer_size():
+            self.writer.transport.abort()
+        self.writer.close()
 
 
 class FrameDecoder:
@@ -54,21 +87,31 @@ class FrameDecoder:
         return frames
 
 
-async def outputs(response: EngineResponse, *, tty: bool) -> AsyncIterator[Output]:
+async def outputs(connection: Duplex, *, tty: bool) -> AsyncIterator[Output]:
     """What comes by a stream; with a terminal there is one stream without frames."""
     frames = FrameDecoder()
-    async for data in response.body():
-        if tty:
-            yield Output(data)
-        else:
-            for output in frames.feed(data):
+    try:
+        while data := await connection.read():
+            for output in [Output(data)] if tty else frames.feed(data):
                 yield output
+    except OSError as error:
+        raise unavailable_error("closed the connection", error) from error
 
 
-async def json_lines(response: EngineResponse) -> AsyncIterator[Any]:
+async def read_up_to(body: AsyncIterator[bytes], limit: int) -> bytes:
+    """The first `limit` bytes of a stream, or all of a shorter one."""
+    data = bytearray()
+    async for chunk in body:
+        data += chunk
+        if len(data) >= limit:
+            break
+    return bytes(data[:limit])
+
+
+async def json_lines(body: AsyncIterator[bytes]) -> AsyncIterator[Any]:
     """The JSON values of a stream that holds one per line."""
     buffer = b""
-    async for data in response.body():
+    async for data in body:
         *lines, buffer = (buffer + data).split(b"\n")
         for line in lines:
             if line.strip():
@@ -86,7 +129,7 @@ class EngineProcess(ProcessStream):
 
     def __init__(
         self,
-        response: EngineResponse,
+        connection: Duplex,
         *,
         tty: bool,
         result: Callable[[], Awaitable[int | None]],
@@ -95,7 +138,7 @@ class EngineProcess(ProcessStream):
         pid: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
         self._pid = pid
-        self._answer = response
+        self._connection = connection
         self._half_closes = half_closes
         self._detached = False
         self._tty = tty
@@ -110,7 +153,7 @@ class EngineProcess(ProcessStream):
 
     async def _output(self) -> AsyncGenerator[Output, None]:
         try:
-            async for output in outputs(self._answer, tty=self._tty):
+            async for output in outputs(self._connection, tty=self._tty):
                 yield output
         finally:
             self._ended.set()
@@ -121,8 +164,7 @@ class EngineProcess(ProcessStream):
         if not self._stdin_open:
             return
         try:
-            self._answer.writer.write(data)
-            await self._answer.writer.drain()
+            await self._connection.write(data)
         except OSError as error:
             self._stdin_open = False
             if await self._result() is None:
@@ -133,8 +175,7 @@ class EngineProcess(ProcessStream):
         if self._stdin_open:
             self._stdin_open = False
             self._detached = not self._half_closes
-            if self._answer.writer.can_write_eof() and not self._answer.writer.is_closing():
-                self._answer.writer.write_eof()
+            self._connection.write_eof()
 
     @override
     async def resize(self, width: int, height: int) -> None:
@@ -163,8 +204,6 @@ class EngineProcess(ProcessStream):
     @override
     async def close(self) -> None:
         self._stdin_open = False
-        if self._ended.is_set() and self._answer.writer.transport.get_write_buffer_size():
-            # The engine never takes input that the process has left unread, and a close would wait for that for ever.
-            self._answer.writer.transport.abort()
+        # The engine never takes input that an ended process has left unread, and a close would wait for that for ever.
+        self._connection.close(drop_unsent=self._ended.is_set())
         self._ended.set()
-        self._answer.close()

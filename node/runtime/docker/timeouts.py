@@ -3,6 +3,9 @@
 REQUEST = 20.0
 START = 60.0
 HEALTH = 5.0
+CONNECT = 5.0
+# For the head of an answer that streams.
+STREAM_START = 30.0
 # For a container that the engine has locked.
 LOCKED = 3.0
 # For a command to have a process.

@@ -10,6 +10,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from aiohttp import web
 
 from kybern import command
 from kybern.config import models
@@ -18,8 +19,8 @@ from node.runtime import drop_ins
 from node.runtime.cri import config as cri_config
 from node.runtime.cri import setup
 from node.runtime.cri.runtime import CriRuntime
-from node.runtime.docker.runtime import DockerRuntime
 from node.runtime.interface import ContainerConfig, ContainerSecurityContext, PodIdentity, Sandbox
+from tests.unit.node.runtime.docker.fake_engine import runtime_on
 
 SANDBOX = Sandbox("s" * 64, PodIdentity("shop", "web", "u1"), 0, True, datetime.now(UTC), Path("/proc/1/ns/net"))
 ID = "c" * 64
@@ -45,7 +46,7 @@ def has_oom_policy(scope: str) -> bool:
     return any("[Scope]\nOOMPolicy=kill\n" in file.read_text() for file in drop_ins.UNITS.glob(f"{scope}.d/*.conf"))
 
 
-async def test_docker(sandbox_pid: int, monkeypatch: pytest.MonkeyPatch, privileged: bool) -> None:
+async def test_docker(sandbox_pid: int, privileged: bool) -> None:
     answers = {
         "version": {"Version": "26.1.5", "ApiVersion": "1.45"},
         "info": {"CgroupVersion": "2", "CgroupDriver": "systemd"},
@@ -53,16 +54,16 @@ async def test_docker(sandbox_pid: int, monkeypatch: pytest.MonkeyPatch, privile
         | {"State": {"Pid": sandbox_pid}, "Config": {}},
         "create": {"Id": ID},
     }
-    engine = AsyncMock(side_effect=lambda _method, path, *_, **__: answers[path.rpartition("/")[2]])
-    runtime = DockerRuntime(models.DockerRuntime(endpoint="unix:///nonexistent"))
-    monkeypatch.setattr(runtime._client.http, "call", engine)
-    monkeypatch.setattr(runtime._client.http, "open", AsyncMock(return_value=Mock(headers={})))
+    bodies = []
+
+    async def engine(request: web.BaseRequest) -> web.Response:
+        bodies.append(await request.read())
+        return web.json_response(answers.get(request.path.rpartition("/")[2]))
+
     config = ContainerConfig("main", "app:1", security=ContainerSecurityContext(privileged=privileged))
-    try:
+    async with runtime_on(engine) as runtime:
         await runtime.create_container(SANDBOX, config)
-    finally:
-        await runtime.close()
-    assert engine.call_args.args[3]["HostConfig"]["Ulimits"] == [{"Name": "nofile", "Soft": 2048, "Hard": 2048}]
+    assert json.loads(bodies[-1])["HostConfig"]["Ulimits"] == [{"Name": "nofile", "Soft": 2048, "Hard": 2048}]
     assert has_oom_policy(f"docker-{ID}.scope") is not privileged
 
 

@@ -113,12 +113,12 @@ def test_memory_limit_is_raised_to_the_docker_minimum() -> None:
 
 
 def test_resource_update_replaces_all_previous_limits() -> None:
-    assert words.update_body(ContainerResources(cpu_shares=512, memory_bytes=2**30)) == {
-        "CpuShares": 512,
-        "CpuPeriod": 100_000,
-        "CpuQuota": -1,
-        "Memory": 2**30,
-        "MemorySwap": 2**30,
+    assert words.update_arguments(ContainerResources(cpu_shares=512, memory_bytes=2**30)) == {
+        "cpu_shares": 512,
+        "cpu_period": 100_000,
+        "cpu_quota": -1,
+        "mem_limit": 2**30,
+        "memswap_limit": 2**30,
     }
 
 

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
-import tempfile
 from pathlib import Path
 
 import pytest
 from aiohttp import web
 
 from node.runtime.docker import pull
-from node.runtime.docker.http import EngineError, EngineHttp
+from node.runtime.docker.errors import EngineError
+from tests.unit.node.runtime.docker.fake_engine import VERSION, runtime_on
 
 REFERENCE = "reg.example/app@sha256:" + "0" * 64
 
@@ -26,23 +27,21 @@ REFERENCE = "reg.example/app@sha256:" + "0" * 64
     ],
 )
 async def test_a_pull_by_digest_needs_the_consent_of_the_registry(
-    status: int, message: str, present: bool, pulled: bool
+    status: int, message: str, present: bool, pulled: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     methods = []
 
     async def engine(request: web.BaseRequest) -> web.Response:
         methods.append(request.method)
-        return web.json_response({"message": message}, status=status if "/distribution/" in request.path else 200)
+        if "/distribution/" in request.path:
+            assert base64.urlsafe_b64decode(request.headers["X-Registry-Auth"]) == b"{}"
+            return web.json_response({"message": message}, status=status)
+        return web.json_response(VERSION)
 
-    runner = web.ServerRunner(web.Server(engine))
-    await runner.setup()
-    # Not tmp_path, which is too long for a socket.
-    with tempfile.TemporaryDirectory() as folder:
-        socket = Path(folder, "docker.sock")
-        await web.UnixSite(runner, socket).start()
-        try:
-            with contextlib.nullcontext() if pulled else pytest.raises(EngineError):
-                await pull.pull(EngineHttp(f"unix://{socket}"), "/v1.41", REFERENCE, None, present=present)
-        finally:
-            await runner.cleanup()
+    # The logins of the agent's own user are not the pod's.
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    (tmp_path / "config.json").write_text('{"auths": {"reg.example": {"auth": "dTpw"}}}')
+    async with runtime_on(engine) as runtime:
+        with contextlib.nullcontext() if pulled else pytest.raises(EngineError):
+            await pull.pull(runtime._client, REFERENCE, None, present=present)
     assert ("POST" in methods) is pulled

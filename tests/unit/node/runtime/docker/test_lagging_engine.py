@@ -2,40 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
-import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
 from aiohttp import web
 
-from kybern.config.models import DockerRuntime as DockerConfig
 from node.runtime.docker import config as docker_config
 from node.runtime.docker import processes
-from node.runtime.docker.runtime import DockerRuntime
 from node.runtime.interface import ContainerRuntimeError, PodIdentity, SandboxConfig
-
-VERSION = {"Version": "28.2.2", "ApiVersion": "1.41", "MinAPIVersion": "1.24"}
-
-
-@contextlib.asynccontextmanager
-async def runtime_on(
-    engine: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
-) -> AsyncIterator[DockerRuntime]:
-    runner = web.ServerRunner(web.Server(engine))
-    await runner.setup()
-    # Not tmp_path, which is too long for a socket.
-    with tempfile.TemporaryDirectory() as folder:
-        socket = Path(folder, "docker.sock")
-        await web.UnixSite(runner, socket).start()
-        runtime = DockerRuntime(DockerConfig(endpoint=f"unix://{socket}"))
-        try:
-            yield runtime
-        finally:
-            await runtime.close()
-            await runner.cleanup()
+from tests.unit.node.runtime.docker.fake_engine import VERSION, runtime_on
 
 
 async def test_a_stopped_sandbox_is_not_ready_while_the_list_still_has_it_running() -> None:

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from typing import cast
+import contextlib
+import tempfile
+from collections.abc import AsyncIterator
 
 import pytest
+import uvloop
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.runtime.docker.http import EngineHttp, EngineResponse
-from node.runtime.docker.streams import FrameDecoder, json_lines
+from node.runtime.docker.endpoint import Endpoint
+from node.runtime.docker.errors import EngineError
+from node.runtime.docker.stream_client import StreamClient
+from node.runtime.docker.streams import FrameDecoder, json_lines, outputs, read_up_to
 from node.runtime.interface import ContainerRuntimeError, Output
 
 OUTPUTS = st.lists(st.tuples(st.booleans(), st.binary(min_size=1, max_size=50)), max_size=10)
@@ -48,51 +53,73 @@ def test_unframed_stream_is_rejected() -> None:
         FrameDecoder().feed(b"plain text")
 
 
-def answer(
-    data: bytes, headers: dict[str, str], sizes: list[int] | None = None, *, ended: bool = True
-) -> EngineResponse:
-    reader = asyncio.StreamReader()
-    for piece in cut(data, sizes or []):
-        reader.feed_data(piece)
-    if ended:
-        reader.feed_eof()
-    return EngineResponse(200, headers, reader, cast(asyncio.StreamWriter, None))
+@contextlib.asynccontextmanager
+async def answering(answer: bytes, *, echo: bool = False) -> AsyncIterator[StreamClient]:
+    """An engine that sends these bytes at once. With `echo` it then returns all input, once that has ended."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(answer)
+            if echo:
+                writer.write(await reader.read())
+
+    # Not tmp_path, which is too long for a socket.
+    with tempfile.TemporaryDirectory() as folder:
+        async with await asyncio.start_unix_server(serve, f"{folder}/sock"):
+            yield StreamClient(Endpoint(path=f"{folder}/sock"))
 
 
 @pytest.mark.parametrize(
-    ("data", "headers"),
+    "answer",
     [
-        (b"hello", {}),
-        (b"hello and more", {"content-length": "5"}),
-        (b"3\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n", {"transfer-encoding": "chunked"}),
-        (b"5;extension=1\r\nhello\r\n0\r\n\r\n", {"transfer-encoding": "chunked"}),
+        b"",
+        b"SSH-2.0\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhel",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhel",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n",
     ],
 )
-async def test_bodies(data: bytes, headers: dict[str, str]) -> None:
-    assert await answer(data, headers).read() == b"hello"
-    assert await answer(data, headers, [1] * len(data)).read() == b"hello"
-    assert await answer(data, headers).read(2) == b"he"
-
-
-@pytest.mark.parametrize(
-    ("data", "headers"),
-    [
-        (b"hel", {"content-length": "5"}),
-        (b"5\r\nhel", {"transfer-encoding": "chunked"}),
-        (b"5\r\nhello\r\n", {"transfer-encoding": "chunked"}),
-    ],
-)
-async def test_truncated_body_is_a_lost_engine_connection(data: bytes, headers: dict[str, str]) -> None:
-    with pytest.raises(ContainerRuntimeError) as lost:
-        await answer(data, headers).read()
+async def test_a_truncated_answer_is_a_lost_engine_connection(answer: bytes) -> None:
+    async with answering(answer) as streams:
+        with pytest.raises(ContainerRuntimeError) as lost:
+            async with streams.open("GET", "/events") as body:
+                await read_up_to(body, 100)
     assert lost.value.unavailable
+
+
+@pytest.mark.parametrize(("body", "text"), [(b'{"message": "gone"}', "gone"), (b"gone\n", "gone"), (b"", "HTTP 404")])
+async def test_a_refusal_has_the_engines_text(body: bytes, text: str) -> None:
+    async with answering(b"HTTP/1.1 404 Not Found\r\n\r\n" + body) as streams:
+        with pytest.raises(EngineError, match=f"^{text}$") as refusal:
+            await streams.upgrade("/attach")
+    assert refusal.value.gone
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("size", [0, 5, 2 << 20])
+@pytest.mark.parametrize("echo", [False, True], ids=["ended", "running"])
+def test_an_upgraded_connection_keeps_what_came_with_the_head(run, size: int, echo: bool) -> None:
+    async def main() -> bytes:
+        head = b"HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n"
+        async with asyncio.timeout(30), answering(head + bytes(size), echo=echo) as streams:
+            with contextlib.closing(await streams.upgrade("/attach")) as connection:
+                if echo:
+                    await connection.write(b"input")
+                    connection.write_eof()
+                return b"".join([output.data async for output in outputs(connection, tty=True)])
+
+    assert run(main()) == bytes(size) + b"input" * echo
 
 
 @given(sizes=st.lists(st.integers(min_value=1, max_value=8), max_size=20))
 def test_json_stream_survives_any_fragmentation(sizes: list[int]) -> None:
+    async def body() -> AsyncIterator[bytes]:
+        for piece in cut(b'{"a": 1}\r\n\n{"b": "\\n"}\n{"c": 3}', sizes):
+            yield piece
+
     async def main() -> None:
-        data = b'{"a": 1}\r\n\n{"b": "\\n"}\n{"c": 3}'
-        assert [each async for each in json_lines(answer(data, {}, sizes))] == [{"a": 1}, {"b": "\n"}, {"c": 3}]
+        assert [each async for each in json_lines(body())] == [{"a": 1}, {"b": "\n"}, {"c": 3}]
 
     asyncio.run(main())
 
@@ -102,4 +129,4 @@ def test_json_stream_survives_any_fragmentation(sizes: list[int]) -> None:
 )
 def test_invalid_docker_endpoints(endpoint: str) -> None:
     with pytest.raises(ContainerRuntimeError, match="endpoint"):
-        EngineHttp(endpoint)
+        Endpoint.parse(endpoint)

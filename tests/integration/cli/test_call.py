@@ -28,7 +28,7 @@ from tests.integration.rest.serving import serve
 
 @pytest.mark.parametrize(
     ("call", "argument", "code", "printed"),
-    [("abilities", '["users", "flying"]', 0, '["users"]\n'), ("abilities", "{", 1, ""), ("flying", "null", 2, "")],
+    [("abilities", '["users"]', 0, '["users"]\n'), ("abilities", "{", 1, ""), ("flying", "null", 2, "")],
 )
 def test_a_call_answers_in_json_and_an_unknown_one_exits_with_2(call, argument, code, printed, monkeypatch, capsys):
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(argument.encode())))

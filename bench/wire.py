@@ -44,7 +44,7 @@ def prepare() -> None:
 def compile_source() -> None:
     """Compile Kybern, as pip does."""
     # With PYTHONDONTWRITEBYTECODE, each start of the command would compile the source.
-    for package in ("kybern", "master", "node"):
+    for package in ("kybern", "master", "node", "cli"):
         compileall.compile_dir(Path(__file__).parents[1] / package, quiet=1)
 
 

@@ -15,7 +15,8 @@ from pathlib import Path
 
 RELEASE = "0.6.0"
 # The oldest release with which this one works together, and from which it upgrades.
-PREVIOUS_RELEASE, PREVIOUS_COMMIT = "0.6.0", "1821643e"
+PREVIOUS_RELEASE = "0.6.0"
+PREVIOUS_COMMIT = "1821643e"
 # In a wheel, next to this module. In a source archive, at its top.
 BUILD_FILE = "BUILD"
 _PACKAGES = ("kybern", "store", "master", "node", "cli", "lab")

@@ -43,7 +43,7 @@ def imports_re(node: ast.AST) -> bool:
 def found() -> Found:
     """Parsing takes seconds, and all trees together would take much memory, so the checks share one pass."""
     found = Found()
-    for path, nodes in modules("kybern", "master", "node"):
+    for path, nodes in modules("kybern", "master", "node", "cli"):
         found.keys.update(keys.named_keys(nodes))
         if path.startswith("node/"):
             found.path_parts.update(f"{path}: {ast.unparse(part)}" for part in paths.unvalidated_parts(nodes))

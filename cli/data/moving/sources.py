@@ -180,9 +180,10 @@ class Cluster:
                 if (image := await pull.find(self._api, reference)) is not None and image not in snapshot.images:
                     snapshot.images.append(image)
         except StatusError as error:
-            if error.code != 403:
+            if error.code not in (403, 404):
                 raise
-            snapshot.notes.append("Left out, because you may not get images.kybern.io: any pushed images")
+            why = "you may not get images.kybern.io" if error.code == 403 else "the API does not serve them"
+            snapshot.notes.append(f"Left out, because {why}: any pushed images")
 
     async def read_claim(self, claim: str, receiver: Receiver) -> bool:
         """Send a claim's files to a receiver, from its node or else through a pod. Return False if it is unused."""

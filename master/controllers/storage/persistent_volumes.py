@@ -61,7 +61,7 @@ _ALL_UNBOUND = Key("", "/unbound")
 # Seconds until a volume whose directory another volume names is looked at again.
 _SHARED_RETRY = 60.0
 BUILT_IN = frozenset({PROVISIONER, replication.PROVISIONER})
-# In a patch, it makes room for the result of `source_on`.
+# In a patch, it makes room for a new source.
 NO_SOURCE: Mapping[str, None] = {"hostPath": None, "local": None}
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from cli.cluster.users import revocation_client
 from kybern import clock_jumps, pki
-from kybern.api.errors import StatusError, not_found
+from kybern.api.errors import StatusError
 from kybern.api.kinds import rbac
 from kybern.api.records.users import credentials, makers
 from kybern.api.records.users.credentials import USERS_NAMESPACE
@@ -200,7 +200,8 @@ async def test_the_oldest_removals_make_room_so_that_a_revocation_always_fits(te
         await team.root.patch(CONFIG_MAPS, credentials.REVOCATIONS, {"data": {"account.b": None}}, "kube-system")
     api: Any = LocalClient(team.server.handlers, team.root.user)
     # This client has no route for the status of revocations.
-    monkeypatch.setattr(api, "get", AsyncMock(side_effect=not_found("routes", "", "revocations")))
+    status = {"now": pki.utc_now().isoformat(), "members": [], "enforced": {}, "silent": []}
+    monkeypatch.setattr(api, "get", AsyncMock(return_value=status))
     await revocation_client.store(api, ["account.c"])
     assert (await stored_revocations(team)).keys() == {"machine", "account.a", "account.c"}
     assert not credentials.undone_revocations(data, await stored_revocations(team), pki.utc_now())

@@ -9,6 +9,7 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUMES, PROVISIONED_BY, PROVISIONER
 from kybern.api.records.migrations import PREFIX, key_of
 from kybern.client.memory_store import MemoryStore
 from kybern.client.settings import SettingsFollower
@@ -132,3 +133,27 @@ async def test_a_refused_write_deletes_nothing_opens_nothing_and_holds_up_no_oth
                 client.refuses = False
                 await eventually_async(lambda: has_done(1, 99))
         assert await master.stored() == [OLD]
+
+
+async def test_only_provisioned_host_path_volumes_become_local_ones_and_keep_their_path():
+    host = {"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}
+    spec = {
+        "accessModes": ["ReadWriteOnce"],
+        "capacity": {"storage": "1Gi"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [host]}]}},
+        "hostPath": {"path": "/srv/rows", "type": "DirectoryOrCreate"},
+    }
+    async with started() as master:
+        await master.create_namespaces()
+        for name, annotations in (("by-hand", {}), ("own", {PROVISIONED_BY: PROVISIONER})):
+            volume = {"metadata": {"name": name, "annotations": annotations}, "spec": spec}
+            await master.client.create(PERSISTENT_VOLUMES, volume)
+        await master.migrate()
+        by_hand, own = map(msgspec.json.decode, (await master.client.list(PERSISTENT_VOLUMES)).items)
+        assert (by_hand["spec"]["hostPath"], own["spec"]["local"]) == (spec["hostPath"], {"path": "/srv/rows"})
+        assert ("hostPath" in own["spec"], LOCAL_FINALIZER in own["metadata"]["finalizers"]) == (False, True)
+        for name, path in (("own", "/etc"), ("by-hand", "/srv/rows")):
+            with pytest.raises(StatusError, match="immutable"):
+                await master.client.patch(
+                    PERSISTENT_VOLUMES, name, {"spec": {"hostPath": None, "local": {"path": path}}}
+                )

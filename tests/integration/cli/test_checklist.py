@@ -60,12 +60,3 @@ async def test_the_checklist_shows_what_the_viewer_may_read(tmp_path: Path, caps
         assert {point["state"] for point in tenants["points"]} == {"unchecked"}
         assert "payroll" not in str(tenants)
         assert (await anonymous.get(CHECKLIST_PATH)).status == 401
-
-
-async def test_a_master_without_the_checklist_is_too_old(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    async with (
-        ApiServer(MemoryStore(), cluster=Cluster()) as server,
-        serve(server.handlers, server.authenticator, tmp_path) as served,
-    ):
-        assert await checklist(served) == 1
-    assert "is too old to evaluate the checklist" in capsys.readouterr().err

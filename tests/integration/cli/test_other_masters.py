@@ -22,6 +22,8 @@ from kybern.client.kubeconfig import Access, read_access
 from kybern.client.rest import Api
 from tests.ports import free_port
 
+NAMED = {HEADER_RESTORE: NOT_RESTORED}
+
 
 @contextlib.asynccontextmanager
 async def masters(*states):
@@ -35,12 +37,12 @@ async def masters(*states):
         if state == "dying":
             request.transport.abort()
         if state == "starting":
-            return web.json_response(errors.not_synced("it is starting").document(), status=503)
+            return web.json_response(errors.not_synced("it is starting").document(), status=503, headers=NAMED)
         if "Upgrade" in request.headers:
             await (socket := web.WebSocketResponse(protocols=["exec"])).prepare(request)
             await socket.close()
             return socket
-        return web.json_response({})
+        return web.json_response({}, headers=NAMED)
 
     async with RawTestServer(handle) as server:
         urls = [f"http://127.0.0.1:{free_port() if state == 'down' else server.port}/{state}" for state in states]
@@ -198,7 +200,7 @@ async def test_requests_beyond_the_limit_wait_and_reuse_connections():
 
     async def handle(request):
         peers.append(request.transport.get_extra_info("peername"))
-        return web.json_response({})
+        return web.json_response({}, headers=NAMED)
 
     async with RawTestServer(handle) as server:
         access = Access(f"http://127.0.0.1:{server.port}", direct=True)

@@ -69,7 +69,7 @@ async def test_an_unchanged_service_of_an_older_version_stays_as_it_runs(shop: S
             await shop.apply(changed)
 
 
-async def test_a_bad_image_and_an_older_node_are_reported_before_anything_runs(shop: Shop) -> None:
+async def test_a_bad_image_and_a_node_without_the_features_are_reported_before_anything_runs(shop: Shop) -> None:
     shop.world.agents.inspection = {"reason": "ErrImagePull", "message": "not found"}
     with pytest.raises(UserError, match="no node gets the image of db, a: not found"):
         await shop.apply("")
@@ -78,16 +78,7 @@ async def test_a_bad_image_and_an_older_node_are_reported_before_anything_runs(s
         await shop.apply("tmpfs: '/t:noexec'")
     assert not shop.has(resources.DEPLOYMENTS, "db")
     await shop.apply("tmpfs: /t")
-    assert "an older Kybern, or CRI-O, runs on old" in shop.said
-
-
-async def test_an_older_node_is_reported_for_the_keys_of_a_site_that_it_ignores(shop: Shop) -> None:
-    site = "expose: [80], x-kybern: {https: {host: a.test, maintenance: true, headers: {A: b}}}"
-    await shop.apply(site)
-    assert "serves the sites without" not in shop.said
-    await shop.world.client.create(resources.NODES, OLDER_NODE)
-    await shop.apply(site)
-    assert "an older Kybern runs on old, and serves the sites without maintenance, headers" in shop.said
+    assert "CRI-O runs on old" in shop.said
 
 
 async def test_a_namespace_with_limits_does_not_stop_the_apply(shop: Shop) -> None:

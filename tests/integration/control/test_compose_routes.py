@@ -10,7 +10,6 @@ from cli.compose.convert.https.ingresses import routes_in
 from cli.compose.verbs.up import Applier, ApplyOptions
 from kybern.api.resources import DEPLOYMENTS, ENDPOINT_SLICES, INGRESSES, PODS
 from kybern.errors import UserError
-from master.controllers.network.endpoints import pod_endpoints
 from tests.integration.control.compose_shop import open_shop
 from tests.waiting import eventually_async
 
@@ -76,13 +75,6 @@ async def test_an_unchanged_up_after_a_new_port_changes_nothing(tmp_path, monkey
         await shop.apply(f"expose: [3000], x-kybern: {SITE}", name="web")
         await shop.apply(f"expose: [3000], x-kybern: {SITE}", options=ApplyOptions(dry_run=True), name="web")
         assert "Nothing would change." in shop.said
-
-
-async def test_masters_that_cannot_map_ports_get_a_warning(tmp_path, monkeypatch):
-    monkeypatch.setattr(pod_endpoints, "moved_ports", lambda _: [])
-    async with serving_shop(tmp_path, monkeypatch) as shop:
-        await shop.apply(f"expose: [3000], x-kybern: {SITE}", name="web")
-        assert "requests to web fail until it is ready on its new port" in shop.said
 
 
 async def test_a_host_passes_to_a_new_service_once_that_is_ready(tmp_path, monkeypatch):

@@ -44,7 +44,7 @@ def test_a_volume_is_shared_within_a_namespace_and_split_only_on_request(
             named = BOOKS.replace("external: true, ", "")
             with pytest.raises(UserError, match="-n shop runs this project there"):
                 await apply_blog(shop, named, ApplyOptions())
-            await apply_blog(shop, BOOKS, ApplyOptions(dry_run=True, consent=Consent(copy_again=["shop-books"])))
+            await apply_blog(shop, named, ApplyOptions(dry_run=True, consent=Consent(copy_again=["shop-books"])))
             assert "has a separate copy" in shop.said
             for _ in range(2):
                 blog = await apply_blog(shop, BOOKS, ApplyOptions(), "shop")

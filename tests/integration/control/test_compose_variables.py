@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from cli.compose.cluster.rollout import pending
+from cli.compose.verbs.up import ApplyOptions
 from kybern.api.kinds.apps import DEPLOYMENTS
 from kybern.api.resources import SECRETS
 from kybern.document import Document
-from tests.integration.control.compose_shop import Shop, open_shop, up_options
+from tests.integration.control.compose_shop import Shop, open_shop
 from tests.waiting import eventually_async
 
 
@@ -41,7 +42,7 @@ def values(shop: Shop, of: Document) -> dict[str, str | None]:
 async def test_an_old_pod_that_restarts_during_an_update_gets_its_own_variables(shop: Shop) -> None:
     await shop.apply("restart: always, environment: {MODE: good, GONE: here}")
     old = container(shop)
-    await shop.apply("restart: always, environment: {MODE: broken}", options=up_options(prune=True))
+    await shop.apply("restart: always, environment: {MODE: broken}", options=ApplyOptions(prune=True))
     assert values(shop, old) == {"MODE": "good", "GONE": "here"}
     assert values(shop, container(shop)) == {"MODE": "broken"}
     assert "No longer in the file" not in shop.said
@@ -52,7 +53,7 @@ async def test_failed_updates_keep_the_variables_of_the_pods_that_run(shop: Shop
     old = container(shop)
     nowhere = "restart: always, deploy: {placement: {constraints: [node.labels.a==b]}}"
     for mode in ("broken", "worse", "worst"):
-        await shop.apply(f"{nowhere}, environment: {{MODE: {mode}}}", options=up_options(force=True))
+        await shop.apply(f"{nowhere}, environment: {{MODE: {mode}}}", options=ApplyOptions(force=True))
     assert values(shop, old) == {"MODE": "good"}
 
 

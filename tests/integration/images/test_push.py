@@ -5,7 +5,6 @@ import dataclasses
 import gzip
 import json
 import random
-from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -171,10 +170,10 @@ async def test_a_push_is_not_acknowledged_with_one_copy_while_a_second_node_is_r
     assert await empty.copies() == {"app:1": 2}
 
 
-async def test_full_nodes_and_old_agents_are_passed_over(empty):
-    for name, options in {"n1": {"old": True}, "n2": {"full": True}, "n3": {}, "n4": {}}.items():
+async def test_full_nodes_are_passed_over(empty):
+    for name, options in {"n2": {"full": True}, "n3": {}, "n4": {}}.items():
         await empty.join(name, **options)
-    assert (await empty.push(saved("app:1", BASE))).warnings[0].startswith("n1 cannot run pushed images")
+    await empty.push(saved("app:1", BASE))
     assert empty.holders(BASE) == ["n3", "n4"]
     assert await fetch(empty, "n2", BASE) == BASE
 
@@ -285,13 +284,10 @@ async def test_zstd_layers_get_a_warning_where_a_runtime_cannot_unpack_them(worl
     assert (await world.push(saved("app:2", ONE))).warnings == []
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-async def test_layers_are_packed_unless_the_master_refuses_that(world, monkeypatch, is_old):
+async def test_layers_are_packed(world, monkeypatch):
     sizes = unpacked_sizes(monkeypatch)
-    if is_old:
-        monkeypatch.setattr("master.rest.images.packing", SimpleNamespace(PARAMETER="unknown"))
     pushed = await world.push(saved("app:1", BASE, ONE))
-    assert sum(sizes) == (0 if is_old else pushed.sent_bytes)
+    assert sum(sizes) == pushed.sent_bytes
     assert await fetch(world, "n3", BASE) == BASE
 
 

@@ -8,9 +8,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
 
-import grpc
 import pytest
 from typing_extensions import override
 
@@ -35,8 +33,7 @@ from node.runtime.logs import archive
 from tests.integration.control.gateways import ROUTES, definition
 from tests.integration.control.served import ServedWorld, serving
 from tests.integration.logs.site import LogNode, log_node, make, register
-from tests.integration.rest.agent import FakeAgent, start_agent
-from tests.integration.rest.serving import Served, node_tls, serve
+from tests.integration.rest.serving import Served, serve
 from tests.integration.ui.cluster import token
 from tests.ports import free_port
 from tests.unit.master.cluster import deployment
@@ -217,20 +214,14 @@ async def test_the_right_is_that_to_pods_log_and_a_new_namespace_inherits_nothin
         await site.logs(query)
 
 
-async def test_nodes_that_are_down_or_too_old_are_named(site: Site) -> None:
+async def test_nodes_that_are_down_are_named(site: Site) -> None:
     await site.n1.delete(await site.n1.start("shop", "a", await site.replica_set("web"), "1"))
     address = f"127.0.0.1:{free_port()}"
     await register(site.world, "lost", address, ready="Unknown")
-    await register(site.world, "old", address)
-    server = await start_agent(FakeAgent(), address, node_tls(site.served.folder, "old"))
-    try:
-        found = await site.logs(WEB | HOUR)
-    finally:
-        await server.stop(0)
+    found = await site.logs(WEB | HOUR)
     assert found.lines == ["a: 1"]
     assert found.notices == [
         "node lost is down, so the logs of its deleted pods are missing",
-        "node old runs a version that keeps no logs of deleted pods; upgrade it",
     ]
 
 
@@ -334,19 +325,8 @@ async def test_access_log_of_an_ingress_is_merged_over_the_nodes(site: Site) -> 
     await site.n2.start_agent()
     assert incomplete.lines == past[::2]
     assert f"node {site.n2.name} does not answer, so its requests are missing" in incomplete.notices[0]
-
-    async def of_version_0_3(_: object, _request: object, context: Any) -> None:
-        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
-
-    await site.n2.stop_agent()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("node.serving.service.NodeAgentService.AccessLog", of_version_0_3)
-        await site.n2.start_agent()
-        older = await site.logs(query)
     await site.n2.stop_agent()
     await site.n2.start_agent()
-    assert older.lines == past[::2]
-    assert older.notices == [f"node {site.n2.name} runs a version that keeps no access log; upgrade it"]
 
 
 async def test_a_route_has_an_access_log_too(site: Site) -> None:

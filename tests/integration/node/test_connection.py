@@ -21,12 +21,8 @@ from kybern.clock import SystemClock
 from kybern.config.addresses import split
 from kybern.config.models import Cluster, NodeConfig
 from kybern.key import Key
-from kybern.pb.v1 import objects_pb2_grpc
-from kybern.rpc.server import RpcServer
 from master.apiserver.grpc import nodes
-from master.apiserver.grpc.service import ObjectsServicer
 from node.agent.nodestatus.lease import NAMESPACE, NodeLease
-from node.connection import failover
 from node.connection.client import NodeClient
 from node.connection.stream import State
 from node.health.masters import MasterCheck
@@ -350,29 +346,3 @@ async def test_the_lease_stands_in_for_heartbeats_that_do_not_count(scene):
     await renewer.extend(restarting=True)
     await beats()
     assert node_leases.grace_period(await lasting(300)) == 300
-
-
-async def test_an_older_master_serves_the_node_until_it_is_upgraded(scene, monkeypatch):
-    monkeypatch.setattr(failover, "LEGACY_RETRY", 0.2)
-    new = await scene.master()
-    old = RpcServer(free_address(), scene.certificates.issue("kube-apiserver", server=True), [])
-    objects_pb2_grpc.add_ObjectsServicer_to_server(ObjectsServicer(new.api.handlers), old.services)
-    await old.start()
-    scene.stack.push_async_callback(old.stop, 0)
-    client = scene.client(old.address)
-    informer = await scene.informer(client)
-    await client.create(resources.NODES, {"metadata": {"name": "n1"}})
-    await sees(informer, "n1")
-    assert client.failover.uncounted.is_set()
-    await old.stop(0)
-    upgraded = await scene.master(old.address)
-    await eventually_async(lambda: upgraded.heard, "a heartbeat")
-    await add_node(upgraded, "a")
-    await sees(informer, "a")
-
-    async def closed():
-        await client.get(resources.NODES, "n1")
-        return not client._masters._masters
-
-    await eventually_async(closed, "the plain connections close")
-    assert not client.failover.uncounted.is_set()

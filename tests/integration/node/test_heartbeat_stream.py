@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import grpc.aio
 import pytest
@@ -30,35 +30,20 @@ from tests.integration.apiserver.conftest import api_server
 from tests.integration.apiserver.grpc_servers import connected, serving
 
 
-async def beat(channel: grpc.aio.Channel, steps: int = 0) -> pb.HeartbeatResponse:
-    """A heartbeat as an agent of version 0.2.0 sends it."""
-    call: Any = heartbeats_pb2_grpc.HeartbeatsStub(channel).Send()
-    for _ in range(steps):
-        await asyncio.sleep(0)
-    await send(call, pb.HeartbeatRequest())
-    try:
-        return cast("pb.HeartbeatResponse", await call.read())
-    finally:
-        call.cancel()
-
-
-async def test_the_leader_collects_the_heartbeats_of_a_legacy_agent_from_another_master(tmp_path: Path) -> None:
+async def test_the_leader_collects_the_heartbeats_from_another_master(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     relay = Relay(certificates.issue("kybern:master:m2", GROUP_MASTERS), [])
     async with (
         api_server(MemoryStore()) as api,
         serving(api, certificates) as server,
-        open_channel(server.address, certificates.issue("system:node:n1", "system:nodes")) as node,
         contextlib.aclosing(relay.reports(server.address)) as reports,
     ):
         # However busy the machine is, a collected report counts until the end of the test.
         api.handlers.heartbeats.timing = lambda: timing(Cluster(node_grace_period=600), 1)
-        assert not (await beat(node)).accepted
+        assert not api.handlers.heartbeats.receive("n1")
         assert list(await anext(reports)) == ["n1"]
         assert not await anext(reports)
-        answer = await beat(node)
-        assert (answer.accepted, answer.lease_interval_seconds, answer.keepalive_seconds) == (True, 10, 0)
-        assert not answer.HasField("datagrams")
+        assert api.handlers.heartbeats.receive("n1")
         assert (await anext(reports))["n1"] > 0
         await server.stop(0)
         with pytest.raises(StatusError):
@@ -73,7 +58,7 @@ async def test_only_a_master_collects_heartbeats(tmp_path: Path, group: str) -> 
             await anext(Relay(certificates.issue("system:node:n1", group), []).reports(server.address))
 
 
-async def test_a_refusal_that_crosses_a_heartbeat_keeps_its_reason(tmp_path: Path) -> None:
+async def test_a_refusal_that_crosses_a_request_keeps_its_reason(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     async with (
         api_server(MemoryStore()) as api,
@@ -82,8 +67,12 @@ async def test_a_refusal_that_crosses_a_heartbeat_keeps_its_reason(tmp_path: Pat
     ):
         # The master refuses without reading. The write comes before, with and after that.
         for steps in range(100):
-            with pytest.raises(grpc.aio.AioRpcError, match="only a node"):
-                await beat(user, steps)
+            call: Any = heartbeats_pb2_grpc.HeartbeatRelayStub(user).Collect()
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            await send(call, pb.CollectRequest())
+            with pytest.raises(grpc.aio.AioRpcError, match="only a master"):
+                await call.read()
 
 
 async def test_an_old_master_has_no_heartbeats_to_collect(tmp_path: Path) -> None:

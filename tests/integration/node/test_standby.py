@@ -16,9 +16,8 @@ from pathlib import Path
 import dnslib
 import pytest
 
-from kybern import daemon
 from node.network.linux.fd_store import FdStore
-from node.standby import agent_lock, handover
+from node.standby import handover
 from tests.ports import free_port
 from tests.waiting import eventually
 
@@ -107,22 +106,7 @@ def test_names_and_connections_outlast_a_kill_and_a_stop(machine: Machine) -> No
     later_server.close()
     assert (later_client.recv(9), later_client.recv(9)) == (b"bye", b"")
 
-    # After a rollback, an agent that knows no stand-in waits for the ports.
-    machine.stack.callback(os.close, daemon.lock_data_dir(machine.folder, agent_lock.FILE))
+    (machine.folder / handover.SOCKET).unlink()
     eventually(lambda: not handover.processes(machine.folder), "the stand-in ends")
     with pytest.raises(ConnectionRefusedError):
         machine.connect()
-
-
-def test_the_lock_of_an_agent_that_takes_sockets_over_is_told_apart(tmp_path: Path) -> None:
-    def is_held_unmarked() -> bool:
-        # In a child, because a process does not see its own record locks.
-        ask = f"from node.standby.agent_lock import *; exit(7 * is_held_unmarked(Path({str(tmp_path)!r})))"
-        return subprocess.call([sys.executable, "-c", ask]) == 7
-
-    descriptor = daemon.lock_data_dir(tmp_path, agent_lock.FILE)
-    assert is_held_unmarked()
-    agent_lock.mark(descriptor)
-    assert not is_held_unmarked()
-    os.close(descriptor)
-    assert not is_held_unmarked()

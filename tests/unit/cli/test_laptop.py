@@ -36,10 +36,9 @@ from kybern.clock import SystemClock
 
 application()
 # These are imported only once a command runs.
-admin = ("admin.compose", "admin.fleet", "admin.backups", "admin.volumes")
-for package in ("cli.util", "client", "explain", "images", *admin):
-    path = importlib.import_module(f"kybern.{package}").__path__
-    for module in pkgutil.walk_packages(path, f"kybern.{package}."):
+commands = ("cli.util", "cli.compose", "cli.cluster.fleet", "cli.data.backups", "cli.data.volumes")
+for package in (*commands, "kybern.client", "kybern.explain", "kybern.images"):
+    for module in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}."):
         importlib.import_module(module.name)
 assert run(["compose", "up", "-o", "yaml"]) == 0
 assert SystemClock().monotonic() > 0

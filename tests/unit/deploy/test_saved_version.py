@@ -42,7 +42,7 @@ def install(host: Path, *, kybern: str = "", replacing: str = "") -> subprocess.
     """Install a wheel with this text of `cli.replacing`. `kybern` is what `kybern install` does."""
     program(host / "kybern/bin/kybern", kybern)
     with zipfile.ZipFile(host / "kybern-1.whl", "w") as wheel:
-        wheel.writestr("cli/replacing.py", replacing)
+        wheel.writestr("cli/replacing.py", f"refuse_jump = discard_outdated = lambda prefix: None\n{replacing}")
     variables = {"PATH": f"{host}/bin:{os.defpath}", "KYBERN_PREFIX": f"{host}/kybern", "KYBERN_UNITS": f"{host}/units"}
     command = ["bash", "install.sh", "kybern-1.whl"]
     return subprocess.run(command, cwd=host, env=variables, capture_output=True, text=True, check=False)
@@ -74,10 +74,15 @@ def test_settings_that_a_second_installation_changes_are_saved(host: Path) -> No
         assert (host / "kybern.previous/settings/cluster.yaml").read_text() == SETTINGS
 
 
-def test_a_failed_check_of_the_saved_version_is_reported_unless_the_package_has_none(host: Path) -> None:
+def test_a_failed_check_of_the_saved_version_is_reported(host: Path) -> None:
     install(host)
     assert "note:" not in install(host).stdout
     done = install(host, replacing="def discard_outdated(prefix): raise OSError('the disk has failed')")
     (note,) = (line for line in done.stdout.splitlines() if line.startswith("note: "))
     assert "the disk has failed" in note
     assert (done.returncode, saved(host)) == (0, ["kybern-node.service"])
+
+
+def test_a_larger_jump_installs_nothing(host: Path) -> None:
+    done = install(host, replacing="def refuse_jump(prefix): raise OSError('it is too old')")
+    assert (done.returncode, done.stderr, (host / "changed").exists()) == (1, "install.sh: it is too old\n", False)

@@ -22,7 +22,7 @@ def test_a_constant_is_named_after_its_reason() -> None:
 
 
 def test_every_reason_is_used() -> None:
-    files = (path for package in ("kybern", "master", "node") for path in (ROOT / package).rglob("*.py"))
+    files = (path for package in ("kybern", "master", "node", "cli") for path in (ROOT / package).rglob("*.py"))
     texts = (path.read_text(encoding="utf-8") for path in files if path != ROOT / "kybern/reasons.py")
     names = {name for text in texts if "reasons" in text for name in re.findall(r"\b[A-Z0-9_]+\b", text)}
     assert sorted(CATALOGUE.keys() - names) == []

@@ -41,7 +41,7 @@ def literal(node: ast.expr) -> str:
 def steps() -> list[Next]:
     """Every step whose command is spelled out in the source, as a master has it."""
     found = []
-    for path in (path for package in ("kybern", "master", "node") for path in (ROOT / package).rglob("*.py")):
+    for path in (path for package in ("kybern", "master", "node", "cli") for path in (ROOT / package).rglob("*.py")):
         source = path.read_text()
         for call in ast.walk(ast.parse(source)) if "Next(" in source or "on_node(" in source else ():
             if not isinstance(call, ast.Call) or (name := getattr(call.func, "id", "")) not in ("Next", "on_node"):

@@ -62,14 +62,13 @@ async def test_the_facts_are_those_of_one_namespace():
         (FORBIDDEN, "only administrators may list it"),
         (errors.unavailable("it is down"), "it is down"),
         (None, "it was not listed within 5 s"),
-        (errors.not_found("path", "", "x"), ""),
     ],
 )
 @virtual
 async def test_a_place_that_cannot_be_searched_is_not_taken_for_empty(failure, why):
     api = Api(dict.fromkeys((TRASH_PATH, LIST_PATH, "/api/v1/namespaces/shop"), failure))
     facts = await gather(api, "shop", patience=5)
-    assert (facts.unseen, facts.uids) == ({Place.TRASH: why, Place.BACKUP: why} if why else {}, None)
+    assert (facts.unseen, facts.uids) == ({Place.TRASH: why, Place.BACKUP: why}, None)
 
 
 async def test_a_tenant_gets_partial_facts_and_a_failed_list_gives_none():

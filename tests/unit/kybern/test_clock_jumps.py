@@ -27,7 +27,6 @@ _NOT_DAEMONS = ("cli/", "kybern/clock", "master/simulation/", "node/runtime/fake
 # The modules that turn the wall clock into seconds and have a timer, and why a jump need not wake them.
 _UNRELATED = "no timer's delay comes from the wall clock"
 NOT_WOKEN = {
-    "kybern/client/coalescing.py": "it only aligns a short delay",
     "master/auth/oidc.py": _UNRELATED,
     "master/controllers/backups/transfers/transfer.py": _UNRELATED,
     "master/controllers/network/acme/controller.py": "its delays go through the controller's queue",

@@ -12,7 +12,6 @@ from kybern.pb.etcd.lease_pb2 import LeaseGrantRequest
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 from store.mvcc.state_machine import StoreMachine
 from store.raft.interface import RaftUnavailableError
-from store.raft.messages import PROTOCOL, Hello
 from store.raft.node import RaftNode
 from store.server.core import Core
 from store.server.lease_expiry import LeaseClock
@@ -66,13 +65,3 @@ async def test_keepalive_through_any_member_writes_nothing_and_needs_a_quorum(st
         await stores.clocks[leader].renew(LEASE)
     await stores.leader(but=stores.name(leader))
     assert await follower.renew(LEASE) == TTL
-
-
-async def test_keepalive_goes_through_the_log_if_the_leader_is_of_version_0_2_0(
-    stores: Stores, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    follower = (await stores.followers())[0]
-    transport, before = stores.transports[stores.name(follower)], stores.commands()
-    monkeypatch.setattr(transport, "hello", lambda peer: Hello("test", peer, PROTOCOL))
-    assert await stores.clocks[follower].renew(LEASE) == TTL
-    assert stores.commands() == before + 1

@@ -17,10 +17,9 @@ from cli.cluster.host.status_report import ClusterStatus, DaemonRow, from_json, 
         (ClusterStatus("c", [], nodes_known=False), "no master answers: the nodes are not known"),
     ],
 )
-def test_an_outage_is_in_the_released_keys_and_is_read_back_from_them(status, problem):
+def test_an_outage_is_a_problem_in_the_json_and_is_read_back(status, problem):
     document = to_document(status)
     (line,) = document["problems"]
-    released = {key: document[key] for key in ("cluster", "daemons", "problems")}
     assert problem in line
     assert not status.is_serving
-    assert from_json(json.dumps(document)) == from_json(json.dumps(released)) == status
+    assert from_json(json.dumps(document)) == status

@@ -6,7 +6,6 @@ import pytest
 
 from cli import main
 from cli.commands import config
-from kybern.api import errors
 from kybern.config import settings
 from kybern.config.models import Cluster
 
@@ -50,20 +49,6 @@ def test_a_wrong_value_reaches_the_check_as_it_was_typed(api, assignment, refusa
     main.run(["config", "set", assignment])
     with pytest.raises(ValueError, match=refusal):
         settings.overlay(Cluster(), settings.parse(api.written[0]))
-
-
-@pytest.mark.parametrize(("field", "is_newer"), [("ingress_ipv6", True), ("ingres_ipv6", False)])
-def test_a_setting_that_only_this_client_knows_needs_an_upgrade(api, monkeypatch, capsys, field, is_newer):
-    async def refuse(*_):
-        message = f"data[{settings.KEY}]: Object contains unknown field `{field}`"
-        raise errors.from_document({"message": message}, 422)
-
-    monkeypatch.setattr(api, "ask", refuse)
-    monkeypatch.setenv("KUBE_EDITOR", f"echo '{field}: true' >")
-    assert main.run(["config", "edit"]) == 1
-    said = capsys.readouterr().err
-    assert (field in said, "kybern cluster upgrade" in said) == (True, is_newer)
-    assert (f"kybern config unset {field}" in said) == is_newer
 
 
 def test_unset_reports_a_stored_setting_that_a_downgraded_master_lacks(api, monkeypatch, capsys):

@@ -465,20 +465,13 @@ def test_an_anonymous_volume_does_not_take_back_a_claim_that_has_got_a_name(clus
         assert cluster.mounts()["db:/e"] == claim != cluster.mounts()["db:/d"]
 
 
-@pytest.mark.parametrize(("key", "volumes", "rename"), [("new", "new: ", "db=new"), ("db", "db: {name: shop_db}", "")])
-def test_earlier_releases_cannot_read_the_record_while_they_would_choose_another_claim(
-    cluster: Cluster, key: str, volumes: str, rename: str
-) -> None:
+def test_clients_that_name_no_version_cannot_read_the_record(cluster: Cluster) -> None:
     def read_as_released() -> Record:
         return msgspec.json.decode(cluster.owned[record_name("shop")]["data"]["mounts.json"], type=Record)
 
     cluster.apply(DB, "db: ")
-    read_as_released()
-    cluster.apply({"db": f"{key}:/d"}, volumes, rename)
     with pytest.raises(msgspec.ValidationError, match="upgrade kybern"):
         read_as_released()
-    cluster.apply(DB, "db: ")
-    assert read_as_released().volumes == {"db": "shop_db"}
 
 
 def test_no_rename_to_the_same_name_is_advised(cluster: Cluster) -> None:

@@ -6,7 +6,6 @@ import shutil
 import socket
 from pathlib import Path
 from typing import Any, cast
-from unittest import mock
 
 import msgspec
 import pytest
@@ -16,7 +15,6 @@ from cli.compose.cluster.state import State
 from cli.compose.convert.storage import local_files
 from cli.compose.execute import folder_sync
 from cli.compose.observe import folder_changes
-from kybern.api.errors import Reason, StatusError
 from kybern.formats.small_folders import opened
 from kybern.formats.tar import PIECE_BYTES
 from master.rest.volume_files import _Writing
@@ -151,20 +149,6 @@ async def test_a_folder_is_declared_to_be_data_with_no_data_too(cluster: Cluster
     await cluster.follow("data", with_data=False)
     await cluster.follow()
     assert (cluster.volume / "edited").read_text() == "x"
-
-
-@pytest.mark.parametrize(
-    "error",
-    [
-        StatusError(400, Reason.BAD_REQUEST, "this node does not know the step 24"),
-        StatusError(404, Reason.NOT_FOUND, "the server could not find the requested resource"),
-    ],
-)
-async def test_changes_wait_for_an_upgrade(cluster: Cluster, error: StatusError) -> None:
-    with mock.patch.object(cluster, "get", side_effect=error):
-        assert "upgraded" in await cluster.follow()
-    assert not await cluster.follow()
-    assert (cluster.volume / "edited").read_text() == "new"
 
 
 async def test_only_the_chosen_checkout_is_followed(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -162,11 +162,6 @@ async def test_a_restored_cluster_does_not_turn_to_its_original():
 
 
 @virtual
-async def test_a_master_of_an_earlier_release_is_taken_on_the_word_of_the_kubeconfig():
-    assert await Cluster(off(), Master(restore=None)).ask() == "m2"
-
-
-@virtual
 async def test_a_master_that_only_the_cluster_has_named_is_used():
     cluster = Cluster(off(), Master(), named=1)
     cluster.failover.learn({HEADER_RESTORE: NOT_RESTORED, HEADER_MASTERS: "m1 m2"})

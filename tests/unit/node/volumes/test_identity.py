@@ -179,20 +179,6 @@ def refuse_records(node: Bench, monkeypatch: pytest.MonkeyPatch, message: str) -
     monkeypatch.setattr(node.client, "patch", refusing)
 
 
-def test_an_old_master_keeps_no_pod_from_starting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def steps(node: Bench) -> None:
-        await start(node)
-        with monkeypatch.context() as patched:
-            refuse_records(node, patched, 'node "n1" can only remove its finalizer from a deleted volume')
-            repair = unmount(await used_volume(node, tmp_path / "volumes"))
-            use(node, "db")
-            assert "its data is missing" in await refusal(node, "db")
-            repair()
-        await node.until(lambda: bool(recorded(node)), 100)
-
-    scenario(tmp_path / "node", steps)
-
-
 def test_volumes_of_an_earlier_version_are_adopted_or_reported_missing(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         root = tmp_path / "volumes"

@@ -11,7 +11,7 @@ from cli.cluster.fleet.planning.facts import Facts, Membership
 from cli.cluster.fleet.planning.inventory import Inventory, with_hosts
 from cli.cluster.fleet.planning.plan import RefusedError
 
-VERSION = "0.3.0+gabc"
+VERSION = "0.6.0+gabc"
 MASTERS = {"m1": "10.0.0.1", "m2": "10.0.0.2", "m3": "10.0.0.3"}
 
 

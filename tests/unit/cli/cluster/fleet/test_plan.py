@@ -361,7 +361,7 @@ def test_a_machine_that_was_taken_out_by_hand_does_not_come_back() -> None:
 
 
 def test_an_older_client_neither_downgrades_unasked_nor_advises_it() -> None:
-    later = member(1, "0.3.0+gdef.20260101000000")
+    later = member(1, "0.6.0+gdef.20260101000000")
     assert "cluster upgrade" not in planned(later).notes[0]
     fleet = maintenance.Fleet([plan.Machine("m1", Host("h"), later)], later.membership)
     with pytest.raises(RefusedError, match="--allow-downgrade"):

@@ -35,15 +35,12 @@ class Site:
         self.after_drain = {}
         self.pods = []
         self.destination = "/backup"
-        self.abilities = ["reset", "drain-only", "keep-volumes"]
         self.api_answers = True
         # Pairs of a claim and a node that refuses it.
         self.refused = set()
         self.changes, self.asked, self.said = [], [], []
 
     async def ask(self, script, files=None):
-        if "call abilities" in script:
-            return json.dumps(self.abilities)
         if not self.api_answers:
             raise HostError("m1: the API does not answer")
         if "config get" in script:
@@ -106,22 +103,6 @@ async def test_the_question_says_that_volumes_will_not_move(site, destination, d
     await site.remove(drain=drain)
     assert "will stay on its disk" in site.asked[1]
     assert site.changes == ["kybern reset --drain-only"] * drain + [RESET]
-
-
-async def test_an_older_machine_is_reset_only_once_its_volumes_have_moved(site):
-    site.abilities, site.refused = ["reset", "drain-only"], {("db", "m1"), ("db", "m2")}
-    with pytest.raises(UserError, match="would delete default/db"):
-        await site.remove()
-    site.refused = set()
-    await site.remove()
-    assert site.changes[2:] == ["move db to m1", "kybern reset --yes --no-drain"]
-
-
-async def test_a_machine_whose_version_cannot_reset_it_stays_as_it_is(site):
-    site.abilities = []
-    with pytest.raises(UserError, match="cannot reset it"):
-        await site.remove()
-    assert site.changes == []
 
 
 async def test_the_last_copy_is_looked_for_again_after_the_drain(site):

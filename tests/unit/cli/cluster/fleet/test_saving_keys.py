@@ -20,7 +20,7 @@ SECRETS = "/api/v1/namespaces/kube-system/secrets"
 def answer(monkeypatch: pytest.MonkeyPatch) -> AsyncMock:
     """What a master of 0.6.0 lists."""
     settings = {"name": "kybern", "volume_backup": {"destination": "/mnt/backup"}}
-    monkeypatch.setattr(calling, "abilities", AsyncMock(return_value=frozenset()))
+    monkeypatch.setattr(calling, "has_keys", AsyncMock(return_value=False))
     monkeypatch.setattr(masters, "settings", AsyncMock(return_value=settings))
     monkeypatch.setattr(Shell, "ask", ask := AsyncMock())
     return ask

@@ -85,13 +85,6 @@ def test_a_row_whose_check_has_failed_is_not_dropped():
     assert "loadBalancerSourceRanges" in sections(conditions)[1]
 
 
-def test_only_placed_pods_with_device_claims_are_named():
-    claims = {"resourceClaims": [{"name": "gpu", "resourceClaimName": "gpu"}]}
-    specs = {"placed": {"nodeName": "n1", **claims}, "pending": claims, "plain": {"nodeName": "n1"}}
-    pods = [{"metadata": {"namespace": "a", "name": name}, "spec": spec} for name, spec in specs.items()]
-    assert met("0.6.0", objects={"pods": pods})["placed-device-claims"] == ["a/placed"]
-
-
 @pytest.mark.parametrize(
     ("versions", "dry_run", "fails", "done"),
     [
@@ -106,11 +99,11 @@ async def test_the_snapshot_is_saved_before_the_first_master_changes(versions, d
 
 
 @pytest.mark.parametrize(
-    ("running", "state", "saves"), [("0.3.0", "Serving", True), ("0.6.0", "Serving", False), ("0.3.0", "Down", False)]
+    ("running", "state", "saves"), [("0.6.0", "Serving", True), ("0.6.1", "Serving", False), ("0.6.0", "Down", False)]
 )
 async def test_a_version_that_was_saved_long_ago_does_not_cost_the_snapshot(running, state, saves, monkeypatch):
     daemons = [DaemonRow("master", "m1", "", state, version=running)]
-    steps = await steps_of_upgrade(monkeypatch, ["0.3.0", "0.3.0"], flags=["upgrading"], daemons=daemons)
+    steps = await steps_of_upgrade(monkeypatch, ["0.6.0", "0.6.0"], flags=["upgrading"], daemons=daemons)
     assert ("snapshot" in steps) == saves
 
 
@@ -168,7 +161,7 @@ def test_a_long_step_says_that_it_goes_on():
         (["ab", "ab"], "ab", "0.3.1", ["No upgrade note"]),
         (["a", "ab"], "ab", "0.3.1", ["- b"]),
         (["ab", None], "ab", "0.3.1", ["- a", "- b"]),
-        (["ab", "ab"], "a", "0.6.0", ["downgrade"]),
+        (["ab", "ab"], "a", "0.2.0", ["downgrade"]),
     ],
     ids=["same rows", "one is older", "one does not answer", "an older build"],
 )

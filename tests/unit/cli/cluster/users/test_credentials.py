@@ -33,7 +33,6 @@ from kybern.pki import utc_now
 from master.auth.service_account_tokens import BoundObject, TokenSigner, TokenSubject
 
 TIME = "2020-01-01T00:00:00Z"
-HAS_USERS = '["users"]'
 REVOKED = {"kubernetes-admin": TIME, "kybern.join-tokens": TIME}
 
 
@@ -60,35 +59,16 @@ def masters(**status: Any) -> Any:
     )
 
 
-@pytest.mark.parametrize("status", [{}, {"outdated": ["m2"]}])
-def test_nothing_is_revoked_while_a_master_could_not_enforce_it(status):
-    api = masters(**status)
-    with pytest.raises(UserError, match="nothing was revoked"):
-        run_virtual(revocation_client.revoke_shared_key(lambda: api))
-    assert not api.method_calls
-    assert "do not end open watches" in run_virtual(revocation_client.warnings_after_removal(lambda: api, {}))[0]
-
-
 def test_a_master_that_does_not_confirm_is_an_error():
     api = masters(enforced={"m1": REVOKED, "m2": {}})
     with pytest.raises(UserError, match="not in force on m2"):
         run_virtual(revocation_client.revoke_shared_key(lambda: api))
 
 
-@pytest.mark.parametrize(("knowing", "named"), [(["m1"], ": m2."), ([], ": m1, m2.")])
-def test_masters_that_go_on_accepting_what_a_removed_user_has_made_are_named(knowing, named):
-    api = masters(enforced={"m1": REVOKED, "m2": REVOKED}, knowMakers=knowing)
-    (after_user,) = run_virtual(revocation_client.warnings_after_removal(lambda: api, REVOKED))
-    after_shared_key = run_virtual(revocation_client.revoke_shared_key(lambda: api))[-1]
-    assert after_user.endswith(named)
-    assert after_shared_key.endswith(named)
-
-
-def test_silent_masters_and_nodes_of_another_version_are_named():
+def test_silent_masters_are_named():
     api = masters(enforced={"m1": REVOKED}, silent=["m2"])
-    master, node = run_virtual(revocation_client.revoke_shared_key(lambda: api))
+    (master,) = run_virtual(revocation_client.revoke_shared_key(lambda: api))
     assert "m2 does not answer" in master
-    assert node.endswith(": n1.")
 
 
 @pytest.mark.parametrize(
@@ -169,7 +149,7 @@ async def test_a_laptop_keeps_renews_or_gets_its_token(days, stored, command):
     assert claims is not None
     user = {"name": "ada", "rights": [], "state": "valid", "uid": "1", "key_id": claims.key_id, **stored}
     down, master = AsyncMock(ask=AsyncMock(side_effect=HostError("down"))), AsyncMock()
-    master.ask.side_effect = [HAS_USERS, msgspec.json.encode([user]).decode(), "users: [{user: {token: new}}]"]
+    master.ask.side_effect = [msgspec.json.encode([user]).decode(), "users: [{user: {token: new}}]"]
     assert await credentials.laptop_token([down, master], "shop", present, print) == (
         present if command == "user list" else "new"
     )
@@ -178,16 +158,15 @@ async def test_a_laptop_keeps_renews_or_gets_its_token(days, stored, command):
 
 async def test_a_cluster_that_refuses_a_new_user_still_lets_its_administrator_in():
     master, lines = AsyncMock(), list[str]()
-    master.ask.side_effect = [HAS_USERS, "[]", HostError("m1: failed calling webhook")]
+    master.ask.side_effect = ["[]", HostError("m1: failed calling webhook")]
     assert await credentials.laptop_token([master], "shop", "", lines.append) == ""
     assert "failed calling webhook" in lines[0]
     assert "gets the shared key" in lines[1]
 
 
-@pytest.mark.parametrize("answers", [["[]"], [HAS_USERS, HostError("m1: nothing was revoked")]])
-async def test_a_removal_says_when_the_certificates_still_work(answers):
+async def test_a_removal_says_when_the_certificates_still_work():
     master, lines = AsyncMock(), list[str]()
-    master.ask.side_effect = answers
+    master.ask.side_effect = HostError("m1: nothing was revoked")
     await credentials.revoke_machine(master, "shop", "n1", lines.append)
     assert lines[-1].endswith("kybern user remove --machine n1 --gone")
 
@@ -210,7 +189,7 @@ async def test_a_job_leaves_no_administrator_behind(variable, terminal, file, ge
     monkeypatch.setattr(os, "environ", {"HOME": str(tmp_path), variable: "true"})
     monkeypatch.setattr(os, "isatty", lambda _: terminal)
     master = AsyncMock()
-    master.ask.side_effect = [HAS_USERS, "[]", "users: [{user: {token: new}}]"]
+    master.ask.side_effect = ["[]", "users: [{user: {token: new}}]"]
     token = await credentials.laptop_token([master], "shop", "", print, job=credentials.is_job(tmp_path / file))
     assert token == ("new" if gets_user else "")
     assert ("user add" in master.ask.call_args.args[0]) == gets_user

@@ -10,7 +10,6 @@ import pytest
 from kybern.api import resources
 from kybern.api.records.nodes.machines import MASTERS_ANNOTATION
 from kybern.api.types.ingresses import PORT_LABELS, SERVING
-from kybern.api.types.network import PORT_ERRORS
 from kybern.clock import run_virtual
 from kybern.config.models import Cluster
 from kybern.config.validation import balancer_ranges, balancer_ranges_v6
@@ -104,17 +103,12 @@ def test_a_port_that_is_taken_leaves_the_others_served() -> None:
             return errors, " ".join(f"{c['type']}: {c['message']}" for c in status.get("conditions") or ())
 
         async with world.running(nodes=1):
-            old = {"addresses": [{"type": "InternalIP", "address": "192.168.7.1"}], "declaredFeatures": []}
-            await world.client.patch(resources.NODES, "n1", {"status": old}, subresource="status")
+            status = {"addresses": [{"type": "InternalIP", "address": "192.168.7.1"}]}
+            await world.client.patch(resources.NODES, "n1", {"status": status}, subresource="status")
             await world.client.create(resources.SERVICES, service("web"), NAMESPACE)
             await world.until(lambda: addresses(world, "web") == ["192.168.7.1"])
             ports = [{"name": str(port), "port": port} for port in (22, 80, 443)]
             await world.client.create(resources.SERVICES, service("git", ports=ports), NAMESPACE)
-            # Not while a node would lead its own port 22 to the Service.
-            await world.until(lambda: "not all nodes can" in events(world))
-            assert addresses(world, "git") == []
-            new = {"status": {"declaredFeatures": [PORT_ERRORS]}}
-            await world.client.patch(resources.NODES, "n1", new, subresource="status")
             await world.until(lambda: addresses(world, "git") == ["192.168.7.1"])
             taken = "kybern.io/PortTaken"
             errors, condition = told("git")

@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from cli.cluster.fleet.upgrades.upgrade_conditions import OF_OBJECTS
 from kybern.api import resources
 from kybern.api.records.nodes.node_network import ANNOTATION, NodeNetwork
 from kybern.api.types import Node
@@ -108,13 +107,10 @@ def causes() -> list[str]:
     return [finding.cause for finding in problems().current() if finding.reason.startswith("Public")]
 
 
-def test_an_upgrade_opens_nothing_and_names_what_would_open() -> None:
+def test_an_upgrade_opens_nothing_until_it_is_asked_to() -> None:
     async def main() -> None:
         async with upgraded() as (world, live):
             assert (addresses(world, "web"), external(world)) == (["10.0.0.1", "10.0.0.2"], [])
-            paths = {"/api/v1/nodes": resources.NODES, "/api/v1/services": resources.SERVICES}
-            noted = OF_OBJECTS["private-ports"](lambda path: world.client.all(paths[path]))
-            assert noted == ["8001/TCP of default/web"]
             await configure(live, public_addresses="auto")
             assert (addresses(world, "web"), external(world), causes()) == ([A, "10.0.0.1", "10.0.0.2"], [A], [])
 

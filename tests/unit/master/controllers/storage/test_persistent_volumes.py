@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from kybern.api import resources, wellknown
+from kybern.api import resources
 from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PROVISIONER
 from kybern.api.kinds.policy import POD_DISRUPTION_BUDGETS
 from kybern.api.kinds.storage import CSI_DRIVERS, STORAGE_CLASSES, VOLUME_ATTACHMENTS
 from kybern.api.types import ObjectMeta
-from kybern.api.validation import storage
 from kybern.clock import run_virtual
 from master.controllers.storage.persistent_volumes import SELECTED_NODE, Item, find_best_match
 from tests.unit.master.cluster import NAMESPACE, World, deployment
@@ -224,34 +223,3 @@ def test_a_claim_without_a_class_gets_the_default_that_comes_later() -> None:
             assert class_of("none") == ""
 
     run_virtual(scenario())
-
-
-def test_a_host_path_volume_of_an_old_node_becomes_local_with_its_upgrade() -> None:
-    async def scenario() -> list[dict[str, Any]]:
-        world = World()
-
-        async def with_features(*features: str) -> dict[str, Any]:
-            patch = {"status": {"declaredFeatures": list(features)}}
-            await world.client.patch(resources.NODES, "n1", patch, subresource="status")
-            await asyncio.sleep(5)
-            return next(iter(world.client.all(PERSISTENT_VOLUMES)), {})
-
-        async with world.running(nodes=1):
-            await with_features()
-            await world.client.create(STORAGE_CLASSES, {"metadata": {"name": "local"}, "provisioner": PROVISIONER})
-            await world.client.create(PERSISTENT_VOLUME_CLAIMS, claim("data", storageClassName="local"), NAMESPACE)
-            return [await with_features(), await with_features(wellknown.LOCAL_SOURCE_FEATURE), await with_features()]
-
-    def refused(new: dict[str, Any], old: dict[str, Any]) -> bool:
-        causes: list[Any] = []
-        storage.volume_update(new, old, causes)
-        return bool(causes)
-
-    old, upgraded, back = run_virtual(scenario())
-    assert upgraded["spec"]["local"] == {"path": old["spec"]["hostPath"]["path"]}
-    assert "hostPath" not in upgraded["spec"]
-    assert back["spec"] == old["spec"]
-    assert not refused(upgraded, old)
-    assert not refused(back, upgraded)
-    assert refused({**upgraded, "spec": {**upgraded["spec"], "local": {"path": "/etc"}}}, old)
-    assert refused(upgraded, {**old, "metadata": {"name": "made-by-hand"}})

@@ -33,10 +33,9 @@ class WithoutPolicies(FakeClient):
     [
         ("web", errors.unavailable("busy"), False),
         ("web", errors.forbidden("networkpolicies", "networking.k8s.io", "", "no role"), False),
-        ("web", errors.no_such_path(), True),
         ("static", errors.unavailable("busy"), True),
     ],
-    ids=["API unavailable", "not allowed", "master without the kind", "static pod"],
+    ids=["API unavailable", "not allowed", "static pod"],
 )
 def test_a_pod_waits_for_policies_that_may_exist(name, error, starts):
     async def steps():

@@ -23,6 +23,8 @@ START_PERIOD = "compose.kybern.io/start-period"
 CONTENTS = "compose.kybern.io/contents"
 # Ends the name of a config's Secret, because a secret of the file may have the config's name.
 CONFIG_SUFFIX = "-config"
+# Ends the name of the Secret with a service's variables.
+ENVIRONMENT_SUFFIX = "-environment"
 
 # Leaves room for the suffixes of pods and published Services.
 _MAX_LABEL_LENGTH = 50

@@ -133,9 +133,9 @@ async def test_dry_run_shows_the_difference_and_rollback_undoes_it(shop: Shop) -
     with pytest.raises(UserError, match="no earlier apply"):
         await shop.roll_back()
     await apply("two", dry_run=True)
-    assert "data.V: changed\n" in shop.said
+    assert "env[V]: changed\n" in shop.said
     assert 'data.app.conf: "one" -> "two"' in shop.said
-    assert "data.PASSWORD: changed\n" in shop.said
+    assert "env[PASSWORD]: changed\n" in shop.said
     assert applied() == first
     for _ in range(2):
         await apply("two", "  extra: {image: a, stop_grace_period: 1s}")

@@ -113,6 +113,12 @@ async def test_a_run_does_not_claim_to_open_what_it_leaves_alone(shop):
     assert "open to" not in shop.said
 
 
+def password_of(shop, workload):
+    variables = workload["spec"]["template"]["spec"]["containers"][0]["env"]
+    (source,) = (each["valueFrom"]["secretKeyRef"] for each in variables if each["name"] == "DATABASE_PASSWORD")
+    return base64.b64decode(shop.read(SECRETS, source["name"])["data"][source["key"]])
+
+
 async def test_the_command_of_a_run_gets_its_own_secrets_until_the_next_up(shop):
     await apply(shop, project_of(shop, 1))
 
@@ -120,7 +126,8 @@ async def test_the_command_of_a_run_gets_its_own_secrets_until_the_next_up(shop)
 
     names = {name for kind, name in references(run_command.workload_of(converted, "web")) if kind == "Secret"}
     values = {base64.b64decode(value) for name in names for value in shop.read(SECRETS, name)["data"].values()}
-    assert values == {b"password-2", b"token-2"}
+    assert values >= {b"password-2", b"token-2"}
+    assert password_of(shop, run_command.workload_of(converted, "web")) == b"password-2"
 
     await apply(shop, project_of(shop, 1))
 
@@ -142,7 +149,7 @@ async def test_a_run_starts_a_stopped_dependency_as_the_file_has_it(shop):
     await apply(shop, project_of(shop, 2, ["tools"]), **RUN_TOOL)
 
     assert shop.read(DEPLOYMENTS, "web")["spec"]["replicas"] == 1
-    assert base64.b64decode(shop.read(SECRETS, "web-environment")["data"]["DATABASE_PASSWORD"]) == b"password-2"
+    assert password_of(shop, shop.read(DEPLOYMENTS, "web")) == b"password-2"
 
 
 async def test_an_up_without_the_profile_leaves_the_site_of_its_running_service(shop):

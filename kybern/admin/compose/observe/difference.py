@@ -16,6 +16,8 @@ from kybern.formatting import sentence
 _MAX_VALUE_LENGTH = 100
 # The fields that identify an item of a list.
 _IDENTIFIERS = ("mountPath", "name")
+# A variable gets another key with each value.
+_VALUE_IN_SECRET = ".valueFrom.secretKeyRef.key"
 
 
 class Difference(str):
@@ -41,6 +43,9 @@ def _content(document: Document) -> dict[str, Any]:
         # own annotation.
         neighbours = [name for name in same_node_as(metadata["annotations"]) if not name.startswith(COPY_PREFIX)]
         metadata["annotations"] = {**metadata["annotations"], SAME_NODE_AS: neighbours}
+    if document["kind"] == "Secret" and document["metadata"]["name"].endswith(naming.ENVIRONMENT_SUFFIX):
+        # Its keys come and go with the values. The workload's lines name the variables that change.
+        document = {**document, "data": sorted(document.get("data", {}).items())}
     return {**document, "metadata": metadata, "status": None, "apiVersion": None}
 
 
@@ -52,6 +57,8 @@ def _compare(old: Any, new: Any, path: str, *, hidden: bool) -> Iterator[str]:
     if before is not None and after is not None and before != after:
         for key in {**before, **after}:
             yield from _compare(before.get(key), after.get(key), path + key, hidden=hidden)
+    elif field.endswith(_VALUE_IN_SECRET):
+        yield Difference(f"{field.removesuffix(_VALUE_IN_SECRET)}: changed")
     elif hidden or field.endswith(naming.CONTENTS):
         yield Difference(f"{field}: {'added' if old is None else 'removed' if new is None else 'changed'}")
     elif isinstance(old, str) and isinstance(new, str) and "\n" in old + new:

@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping, Sequence, Set
 from contextlib import suppress
 from pathlib import PurePosixPath
 
+from kybern.admin.compose import naming
 from kybern.admin.compose.convert.service import lost_variables
 from kybern.admin.compose.convert.service.config_objects import content_object, content_of
 from kybern.admin.compose.convert.service.pod_builder import PodBuilder
@@ -61,7 +62,7 @@ def runs_in_shell(command: Sequence[str]) -> bool:
 
 def store(pod: PodBuilder) -> None:
     """Give the container its variables, and the project their Secret. Call this once all of them are known."""
-    secret = f"{pod.label}-environment"
+    secret = pod.label + naming.ENVIRONMENT_SUFFIX
     applied = pod.building.settings.applied.get(("Secret", secret), {})
     stored = {key: content_of(applied, key) or b"" for key in applied.get("data", ())}
     keys = {name: _key(pod, name, stored) for name, value in pod.variables.items() if value}

@@ -17,7 +17,7 @@ _MAX_VALUE_LENGTH = 100
 # The fields that identify an item of a list.
 _IDENTIFIERS = ("mountPath", "name")
 # A variable gets another key with each value.
-_VALUE_IN_SECRET = ".valueFrom.secretKeyRef.key"
+_KEY_OF_VARIABLE = ".valueFrom.secretKeyRef.key"
 
 
 class Difference(str):
@@ -57,8 +57,8 @@ def _compare(old: Any, new: Any, path: str, *, hidden: bool) -> Iterator[str]:
     if before is not None and after is not None and before != after:
         for key in {**before, **after}:
             yield from _compare(before.get(key), after.get(key), path + key, hidden=hidden)
-    elif field.endswith(_VALUE_IN_SECRET):
-        yield Difference(f"{field.removesuffix(_VALUE_IN_SECRET)}: changed")
+    elif field.endswith(_KEY_OF_VARIABLE):
+        yield Difference(f"{field.removesuffix(_KEY_OF_VARIABLE)}: changed")
     elif hidden or field.endswith(naming.CONTENTS):
         yield Difference(f"{field}: {'added' if old is None else 'removed' if new is None else 'changed'}")
     elif isinstance(old, str) and isinstance(new, str) and "\n" in old + new:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from typing import Any
 
 import msgspec
 import pytest
@@ -23,7 +24,12 @@ from master.migrations.runner import Migrations
 from tests.background import background
 from tests.waiting import eventually_async
 
-OLD = {"image_keep_last": 5000, "leftover_days": 36_500, "public_addresses": "never", "ingress_ipv6": False}
+OLD: dict[str, Any] = {
+    "image_keep_last": 5000,
+    "leftover_days": 36_500,
+    "public_addresses": "never",
+    "ingress_ipv6": False,
+}
 
 
 class Master:

@@ -178,7 +178,7 @@ async def test_a_site_with_a_certificate_redirects_before_it_asks_for_a_password
         assert await answer(scene, STRANGER, f"secure.test:{http}/") == f"https://secure.test:{https}/"
         assert await exchange(scene, STRANGER, *redirected, tls=True) == ["401", *[f"{STRANGER} https"] * 2]
         # The last is from a balancer that ends TLS. It is not listed, so the application does not get its word.
-        served = ("shop.test/", "exempt.test/", "waiting.test/", f"secure.test{CHALLENGE_PATH}token")
+        served: tuple[str, ...] = ("shop.test/", "exempt.test/", "waiting.test/", f"secure.test{CHALLENGE_PATH}token")
         served += ("secure.test/open|X-Forwarded-Proto: https",)
         assert await exchange(scene, STRANGER, *served) == [f"{STRANGER} http"] * len(served)
         assert await answer(scene, STRANGER, "secure.test/|X-Forwarded-Proto: http") == "https://secure.test/"

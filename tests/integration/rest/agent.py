@@ -153,6 +153,9 @@ class FakeAgent(node_agent_pb2_grpc.NodeAgentServicer):
     async def Connect(self, request: pb.ConnectRequest, context: Any) -> pb.ConnectResponse:  # noqa: N802
         return pb.ConnectResponse()
 
+    async def Published(self, request: pb.PublishedRequest, context: Any) -> pb.PublishedResponse:  # noqa: N802
+        return pb.PublishedResponse()
+
     async def Volume(self, request: pb.VolumeRequest, context: Any) -> pb.VolumeResponse:  # noqa: N802
         return pb.VolumeResponse()
 

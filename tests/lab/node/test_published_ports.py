@@ -23,9 +23,8 @@ def test_the_command_that_up_and_why_print_opens_the_port(node: OneNode) -> None
             return await published_ports.obstacles(api, "default", "app=closed")
 
     def page(port: int) -> str:
-        return shell(
-            node, f"curl -s -m 1 --noproxy '*' http://{node.lab.subnet.host(NODE)}:{port}/", check=False
-        ).stdout
+        url = f"http://{node.lab.subnet.host(NODE)}:{port}/"
+        return str(shell(node, f"curl -s -m 1 --noproxy '*' {url}", check=False).stdout)
 
     serve = "mkdir /tmp/w; echo open >/tmp/w/index.html; exec busybox httpd -f -p 8080 -h /tmp/w"
     spec = pod_spec(serve, {"ports": [{"containerPort": 8080, "hostPort": 7001}]}, terminationGracePeriodSeconds=0)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from kybern.admin.fleet.upgrades.legacy_settings import changing
@@ -10,7 +12,7 @@ from kybern.config import legacy_defaults, settings
 from kybern.config.models import Cluster
 
 KEPT = {"image_keep_last": 5000, "leftover_days": 36_500, "public_addresses": "never", "ingress_ipv6": False}
-OF_0_3 = {"trusted_networks": []}
+OF_0_3: dict[str, Any] = {"trusted_networks": []}
 OF_0_4 = OF_0_3 | {
     "volume_backup_pause": "auto",
     "tenant_placement": "strict",

@@ -12,9 +12,13 @@ from kybern.admin.backups.restoring.namespace_plan import Choice
 from kybern.admin.moving import folder, namespace_export, sources, stopped_workloads
 from kybern.admin.moving.namespace_import import Importer, Options
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.kinds.networking import NETWORK_POLICIES
 from kybern.api.records.backups.volume_backups import Backup
+from kybern.api.records.compose import isolation
+from kybern.api.records.compose.docker_network import SERVICE
 from kybern.api.records.import_marks import MOVED_OUT
 from kybern.api.resources import DEPLOYMENTS, INGRESSES, SERVICES
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.backups.cluster_state import SavedState
 from tests.integration.logs.site import make
 from tests.integration.moving.other_cluster import Said
@@ -72,6 +76,27 @@ async def test_a_copy_has_no_host_port_or_writable_folder_of_its_original(site, 
     assert {files, nfs, *ports, ingress is not None} == {case != "copy"}
     assert own
     assert said.text.count("to spare shop") == (6 if case == "copy" else 0)
+
+
+@pytest.mark.parametrize("has_node_port", [False, True])
+async def test_a_port_that_a_copy_does_not_publish_is_closed_to_other_projects(site, out, has_node_port):
+    await site.namespace("shop")
+    labels = {LABEL_COMPOSE_PROJECT: "shop"}
+    pod = {"containers": [{"name": "db", "image": "db"}]}
+    await make(site.world, DEPLOYMENTS, {"metadata": {"name": "db", "labels": labels}, "spec": deployment(pod)}, "shop")
+    ports = {5432: "LoadBalancer"} | ({9187: "NodePort"} if has_node_port else {})
+    for port, kind in ports.items():
+        spec = {"type": kind, "selector": {SERVICE: "db"}, "ports": [{"port": port, "targetPort": port}]}
+        await make(site.world, SERVICES, {"metadata": {"name": f"db-{port}", "labels": labels}, "spec": spec}, "shop")
+    policy = isolation.published_policy("db", (), [(port, "TCP") for port in ports])
+    await make(site.world, NETWORK_POLICIES, policy, "shop")
+    said = Said()
+    async with site.api() as api:
+        await namespace_export.export(sources.Cluster(api, "shop", "tar", said), out / "shop", said, skip=())
+        await Importer(api, out / "shop", Options("copy"), said).run()
+        policies = await api.documents(NETWORK_POLICIES, "copy")
+    to_all = [rule for policy in policies for rule in policy["spec"]["ingress"] if "from" not in rule]
+    assert to_all == [{"ports": [{"port": 9187, "protocol": "TCP"}]}] * has_node_port
 
 
 @pytest.mark.needs("namespaces")

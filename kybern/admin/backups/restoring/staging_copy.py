@@ -10,7 +10,7 @@ whose original is in another cluster, or from a manifest that was edited to use 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from kybern.admin import writers
@@ -18,6 +18,7 @@ from kybern.admin.backups.restoring.namespace_plan import Plan, copy_warnings
 from kybern.admin.backups.restoring.object_creator import read_live
 from kybern.admin.reporting import Report, warning
 from kybern.api.errors import StatusError
+from kybern.api.records.compose import isolation
 from kybern.api.records.compose.docker_network import LOCALHOST
 from kybern.backups.cluster_state import Stored
 from kybern.backups.restore import namespace_objects, per_node_volumes
@@ -71,7 +72,7 @@ async def separate_plan(
 async def _separate(
     api: ObjectsClient, own: Sequence[Stored], original: str, target: str, tell: Report
 ) -> list[Stored]:
-    """Remove what a copy's objects share with the original, in place. Return the routes that must be left out.
+    """Remove what a copy's objects share with the original, in place. Return those that must be left out.
 
     Raises StatusError.
     """
@@ -91,6 +92,7 @@ async def _separate(
         tell(f"note: {one} is suspended, so that it does not run twice. To start it: {start}")
     taken = {use for document in live.objects.values() for use in _uses(document)}
     left_out = []
+    published = _published_rules(own)
     for one in concerned:
         if not (shared := taken.intersection(_uses(one.document))):
             continue
@@ -104,7 +106,27 @@ async def _separate(
             changes = list(_confine(one.document, shared))
         for change in changes if one.plural not in namespace_objects.HISTORY else ():
             tell(warning(f"to spare {original}, {one} {change}"))
-    return left_out
+    return [*left_out, *_close_unpublished(own, published)]
+
+
+def _published_rules(own: Sequence[Stored]) -> dict[str, list[Document]]:
+    """Return the rules that the published ports of Compose services need, by the name of their NetworkPolicy."""
+    policies = isolation.published_policies([one.document for one in own if "." not in one.plural])
+    return {policy["metadata"]["name"]: policy["spec"]["ingress"] for policy in policies}
+
+
+def _close_unpublished(own: Sequence[Stored], before: Mapping[str, list[Document]]) -> Iterator[Stored]:
+    """Take the ports that are no longer published out of their policies, in place. Yield the policies that have none.
+
+    Such a policy would open the port to every pod of the cluster. One that was edited by hand stays as it is.
+    """
+    after = _published_rules(own)
+    for one in own:
+        if one.plural == "networkpolicies" and one.name in before and one.spec.get("ingress") == before[one.name]:
+            if one.name in after:
+                one.spec["ingress"] = after[one.name]
+            else:
+                yield one
 
 
 def _uses(document: Document) -> Iterator[str]:

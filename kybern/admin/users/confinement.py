@@ -43,7 +43,17 @@ async def confine(api: ObjectsClient, name: str, role: str, namespaces: Sequence
         )
     unlabelled = [namespace.name for namespace in namespaces if ENFORCE not in namespace.metadata.labels]
     for namespace in unlabelled:
-        if violations := await _violations(api, namespace):
+        violations = await _violations(api, namespace)
+        if violations and all(line.startswith("service/") for line in violations):
+            # Every published port of Compose is also on localhost. That endangers no node, because the level closes it.
+            services = several([line.partition(":")[0] for line in violations])
+            raise UserError(
+                f"with {role}, {namespace} needs the Pod Security level {FOR_TENANTS}, under which the ports of "
+                f"{services} no longer answer on the nodes' 127.0.0.1; nothing was changed",
+                "their other addresses stay. If no program of a node connects to 127.0.0.1, set the level first: "
+                f"kubectl label namespace {namespace} {ENFORCE}={FOR_TENANTS}",
+            )
+        if violations:
             raise UserError(
                 f"{name} could take over a node through what runs in {namespace}: {several(violations)}; "
                 "nothing was changed",

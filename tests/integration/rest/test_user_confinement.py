@@ -53,14 +53,25 @@ async def test_only_a_role_that_starts_pods_brings_the_level(api):
     assert await levels(api) == [None, "baseline"]
 
 
-@pytest.mark.parametrize("needy", ["pod", "service"])
-async def test_an_application_that_needs_the_node_stops_the_command_before_any_change(api, needy):
-    if needy == "pod":
-        await api.create(resources.PODS, pod("agent", hostNetwork=True), "default")
-    else:
-        local = service("agent")
-        local["metadata"]["annotations"] = {"kybern.io/localhost": "true"}
-        await api.create(resources.SERVICES, local, "default")
+async def publish(api, name):
+    local = service(name)
+    local["metadata"]["annotations"] = {"kybern.io/localhost": "true"}
+    await api.create(resources.SERVICES, local, "default")
+
+
+async def test_a_published_port_leads_to_baseline_and_not_to_privileged(api):
+    await publish(api, "db-published")
+    with pytest.raises(UserError, match=r"service/db-published no longer answer on the nodes' 127\.0\.0\.1") as refused:
+        await add(api, "shop", "default")
+    assert await levels(api) == [None, None]
+    assert refused.value.hint.endswith(f"kubectl label namespace default {ENFORCE}=baseline")
+    await api.patch(resources.NAMESPACES, "default", {"metadata": {"labels": {ENFORCE: "baseline"}}})
+    assert await add(api, "shop", "default") == []
+
+
+async def test_an_application_that_needs_the_node_stops_the_command_before_any_change(api):
+    await api.create(resources.PODS, pod("agent", hostNetwork=True), "default")
+    await publish(api, "db-published")
     with pytest.raises(UserError, match=r"what runs in default: .*agent: ") as refused:
         await add(api, "shop", "default")
     assert await levels(api) == [None, None]

@@ -59,14 +59,9 @@ def create_and_start(client: APIClient, body: dict[str, Any], name: str) -> str:
         raise
 
 
-def list_containers(client: APIClient, filters: Mapping[str, Any], size: bool) -> list[dict[str, Any]]:
-    """All containers that match, running or not."""
-    return list(client.containers(all=True, size=size, filters=dict(filters)))
-
-
-def inspect(client: APIClient, container_id: str) -> dict[str, Any]:
-    """A container's description."""
-    return dict(client.inspect_container(container_id))
+def list_with_sizes(client: APIClient, filters: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """All containers that match, running or not, with the sizes of their files."""
+    return list(client.containers(all=True, size=True, filters=dict(filters)))
 
 
 def update(client: APIClient, container_id: str, limits: Mapping[str, Any]) -> None:

@@ -1,6 +1,7 @@
 """Calls a Docker engine in the version of the API that it has, and notes when it is unavailable.
 
-docker-py makes the calls, in threads (`calls.py`). aiohttp opens the streams (`stream_client.py`).
+docker-py makes the calls, in threads (`calls.py`). aiohttp opens the streams, and makes the two most frequent reads
+(`stream_client.py`).
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import platform
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
@@ -108,13 +109,26 @@ class EngineClient:
         """A path of the API, with its version."""
         return f"/v{await self.api_version()}{path}"
 
-    def close(self) -> None:
+    async def get(self, path: str, query: Mapping[str, Any] | None = None) -> Any:
+        """Make one of the reads that follow every change of a pod: a list of containers, or an inspection.
+
+        They are most of all requests. Through docker-py, a pod costs the agent a third more CPU time.
+        """
+        try:
+            return await self.streams.get(await self.versioned(path), query)
+        except ContainerRuntimeError as failure:
+            if failure.unavailable:
+                self._is_api_known = False
+            raise
+
+    async def close(self) -> None:
         """End the calls and their threads, and close the connections."""
         self._pool.shutdown(wait=False)
         for caller in self._busy:
             caller.abort()
         while self._idle:
             self._idle.pop().close()
+        await self.streams.close()
 
     async def _in_thread(self, work: Callable[..., T], arguments: tuple[Any, ...], seconds: float) -> T:
         caller = self._take_caller()

@@ -92,11 +92,11 @@ class Containers:
 
     async def find(self, filters: Mapping[str, Any]) -> list[dict[str, Any]]:
         """The list's entries of all containers that match, running or not."""
-        return await self._client.call(calls.list_containers, filters, False)
+        return list(await self._client.get("/containers/json", {"all": 1, "filters": json.dumps(filters)}))
 
     async def inspect(self, container_id: str) -> dict[str, Any]:
         """The parts of a container's description that are used."""
-        inspected = await self._client.call(calls.inspect, container_id)
+        inspected = await self._client.get(f"/containers/{container_id}/json")
         # The rest, several kilobytes each, is of no use here.
         config = {key: inspected["Config"].get(key) for key in ("Labels", "Tty", "StdinOnce")}
         return {**{key: inspected[key] for key in ("Id", "Created", "Image", "State", "LogPath")}, "Config": config}

@@ -246,7 +246,7 @@ class DockerRuntime(Runtime):
     async def layer_bytes(self) -> Mapping[str, int]:
         """The engine walks through the files."""
         filters = docker_config.label_filter(docker_config.KIND_CONTAINER)
-        listed = await self._client.call(calls.list_containers, filters, True, seconds=timeouts.START)
+        listed = await self._client.call(calls.list_with_sizes, filters, seconds=timeouts.START)
         return {item["Id"]: int(item.get("SizeRw") or 0) for item in listed}
 
     @override
@@ -317,7 +317,7 @@ class DockerRuntime(Runtime):
     async def close(self) -> None:
         self._oom_kills.close()
         await self._images.close()
-        self._client.close()
+        await self._client.close()
 
     async def _detect_min_oom_score(self) -> None:
         """Learn whether the engine may start processes with a score below zero: that takes CAP_SYS_RESOURCE.

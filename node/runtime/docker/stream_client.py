@@ -1,6 +1,7 @@
 """Opens a container engine's streams with aiohttp, on the event loop. docker-py would hold a thread for each.
 
-Each stream has a session of its own, because it occupies its connection until it ends.
+Each stream has a session of its own, because it occupies its connection until it ends. The most frequent reads go this
+way too; `EngineClient.get` says why.
 """
 
 from __future__ import annotations
@@ -34,6 +35,8 @@ class StreamClient:
 
     def __init__(self, endpoint: Endpoint) -> None:
         self._endpoint = endpoint
+        self._reads: aiohttp.ClientSession | None = None
+        self._is_closed = False
 
     @contextlib.asynccontextmanager
     async def open(
@@ -70,34 +73,70 @@ class StreamClient:
             on_failure.pop_all()
         return duplex
 
+    async def get(self, path: str, query: Mapping[str, Any] | None = None) -> Any:
+        """The decoded answer to a read. Reads share their connections, which stay open until `close`."""
+        if self._is_closed:
+            raise unavailable_error("is not in use any more")
+        self._reads = self._reads or self._new_session()
+        async with self._failures(f"GET {path}", timeouts.REQUEST):
+            response = await self._send(self._reads, "GET", path, params=query)
+            with contextlib.closing(response):
+                data = await response.read()
+        try:
+            return json.loads(data)
+        except ValueError as error:
+            raise ContainerRuntimeError(f"the engine's answer to GET {path} is not JSON: {error}") from error
+
+    async def close(self) -> None:
+        """Close the connections of the reads."""
+        self._is_closed = True
+        if self._reads is not None:
+            await self._reads.close()
+
     @contextlib.asynccontextmanager
     async def _request(
         self, method: str, path: str, seconds: float | None, **options: Any
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        endpoint = self._endpoint
-        url = URL.build(scheme="http", host=endpoint.host, port=endpoint.port, path=path)
-        async with contextlib.AsyncExitStack() as stack:
-            session = aiohttp.ClientSession(
-                connector=aiohttp.UnixConnector(endpoint.path) if endpoint.path else aiohttp.TCPConnector(),
-                # The default would end every stream after five minutes.
-                timeout=aiohttp.ClientTimeout(connect=timeouts.CONNECT),
-                # Newer engines would compress archives, which only costs time on one machine.
-                skip_auto_headers=["Accept-Encoding"],
-            )
-            await stack.enter_async_context(session)
-            try:
-                async with asyncio.timeout(seconds):
-                    response = await session.request(method, url, allow_redirects=False, **options)
-                    stack.callback(response.close)
-                    if response.status >= 400:
-                        raise _refusal(response.status, await read_up_to(response.content.iter_any(), _MAX_ERROR_BYTES))
-            except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-                raise endpoint.unreachable_error(error) from error
-            except TimeoutError as error:
-                raise deadline_error(seconds, f"{method} {path}") from error
-            except (aiohttp.ClientError, OSError) as error:
-                raise ConnectionLostError(error) from error
-            yield response
+        async with self._new_session() as session:
+            async with self._failures(f"{method} {path}", seconds):
+                response = await self._send(session, method, path, **options)
+            with contextlib.closing(response):
+                yield response
+
+    def _new_session(self) -> aiohttp.ClientSession:
+        path = self._endpoint.path
+        return aiohttp.ClientSession(
+            # With a limit, reads of containers that hang would hold up the reads of all others.
+            connector=aiohttp.UnixConnector(path, limit=0) if path else aiohttp.TCPConnector(limit=0),
+            # The default would end every stream after five minutes.
+            timeout=aiohttp.ClientTimeout(connect=timeouts.CONNECT),
+            # Newer engines would compress archives, which only costs time on one machine.
+            skip_auto_headers=["Accept-Encoding"],
+            cookie_jar=aiohttp.DummyCookieJar(),
+        )
+
+    async def _send(
+        self, session: aiohttp.ClientSession, method: str, path: str, **options: Any
+    ) -> aiohttp.ClientResponse:
+        url = URL.build(scheme="http", host=self._endpoint.host, port=self._endpoint.port, path=path)
+        response = await session.request(method, url, allow_redirects=False, **options)
+        if response.status < 400:
+            return response
+        with contextlib.closing(response):
+            raise _refusal(response.status, await read_up_to(response.content.iter_any(), _MAX_ERROR_BYTES))
+
+    @contextlib.asynccontextmanager
+    async def _failures(self, request: str, seconds: float | None) -> AsyncIterator[None]:
+        """Limit the block's time, and turn the errors of aiohttp into ours."""
+        try:
+            async with asyncio.timeout(seconds):
+                yield
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+            raise self._endpoint.unreachable_error(error) from error
+        except TimeoutError as error:
+            raise deadline_error(seconds, request) from error
+        except (aiohttp.ClientError, HttpProcessingError, OSError) as error:
+            raise ConnectionLostError(error) from error
 
 
 async def _body(response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:

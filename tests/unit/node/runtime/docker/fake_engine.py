@@ -25,7 +25,7 @@ async def runtime_on(
     # Not tmp_path, which is too long for a socket.
     with tempfile.TemporaryDirectory() as folder:
         socket = Path(folder, "docker.sock")
-        await web.UnixSite(runner, socket).start()
+        await web.UnixSite(runner, socket, backlog=1024).start()
         runtime = DockerRuntime(DockerConfig(endpoint=f"unix://{socket}"))
         try:
             yield runtime

@@ -57,7 +57,6 @@ async def runtime(engine: Engine) -> AsyncIterator[DockerRuntime]:
 async def test_docker_py_runs_the_containers(engine, runtime):
     await runtime.start_container("c")
     await runtime.update_container("c", ContainerResources(cpu_shares=2))
-    await runtime.containers()
     await runtime.stop_container("c", 1)
     await runtime.remove_container("c")
     assert engine.agents == {"docker-sdk-python"}
@@ -66,13 +65,14 @@ async def test_docker_py_runs_the_containers(engine, runtime):
 async def test_calls_that_hang_hold_up_no_other_pod(engine, runtime):
     calls = [runtime.exec_sync("hung", ["true"], 1) for _ in range(40)]
     calls += [runtime.stop_container("hung", 3600) for _ in range(40)]
+    calls += [runtime.attach("hung", tty=False, stdin=False) for _ in range(110)]
     tasks = [asyncio.ensure_future(call) for call in calls]
     try:
         async with asyncio.timeout(TIMEOUT):
             for _ in tasks:
                 await engine.hanging.acquire()
             await runtime.start_container("c")
-            assert await runtime.images() == []
+            assert await runtime.images() == await runtime.containers() == []
     finally:
         for task in tasks:
             task.cancel()
@@ -102,7 +102,9 @@ async def test_a_call_that_is_given_up_ends_its_connection(engine, runtime, monk
 async def test_a_timeout_does_not_change_what_other_pods_get(monkeypatch):
     monkeypatch.setitem(VERSION, "ApiVersion", "1.44")
     async with RawTestServer(Engine().answer, host="127.0.0.1") as server:
-        with contextlib.closing(EngineClient(DockerConfig(endpoint=f"tcp://127.0.0.1:{server.port}"))) as client:
+        async with contextlib.AsyncExitStack() as stack:
+            client = EngineClient(DockerConfig(endpoint=f"tcp://127.0.0.1:{server.port}"))
+            stack.push_async_callback(client.close)
             await client.version()
             with pytest.raises(DeadlineError):
                 await client.call(lambda docker: docker.start("hung"), seconds=0.1)

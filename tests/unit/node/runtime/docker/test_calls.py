@@ -101,14 +101,13 @@ async def test_a_call_that_is_given_up_ends_its_connection(engine, runtime, monk
 
 async def test_a_timeout_does_not_change_what_other_pods_get(monkeypatch):
     monkeypatch.setitem(VERSION, "ApiVersion", "1.44")
-    async with RawTestServer(Engine().answer, host="127.0.0.1") as server:
-        async with contextlib.AsyncExitStack() as stack:
-            client = EngineClient(DockerConfig(endpoint=f"tcp://127.0.0.1:{server.port}"))
-            stack.push_async_callback(client.close)
-            await client.version()
-            with pytest.raises(DeadlineError):
-                await client.call(lambda docker: docker.start("hung"), seconds=0.1)
-            assert client.has_annotations
+    async with RawTestServer(Engine().answer, host="127.0.0.1") as server, contextlib.AsyncExitStack() as stack:
+        client = EngineClient(DockerConfig(endpoint=f"tcp://127.0.0.1:{server.port}"))
+        stack.push_async_callback(client.close)
+        await client.version()
+        with pytest.raises(DeadlineError):
+            await client.call(lambda docker: docker.start("hung"), seconds=0.1)
+        assert client.has_annotations
 
 
 async def test_an_answer_that_is_not_json_is_no_outage(runtime):

@@ -8,6 +8,7 @@ import logging
 import posixpath
 import shlex
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -19,8 +20,8 @@ from kybern.api.types import Pod
 from kybern.api.types.base import ObjectMeta
 from kybern.config.models import KeptLogs
 from kybern.formatting import argument
-from master.controllers.nodes import failover
 from master.controllers.workloads.jobs import plan
+from master.migrations import tolerations
 from node.agent.log_keeper import LogKeeper
 from node.agent.pleg import PLEG
 from node.runtime.logs.archive import LogArchive
@@ -83,7 +84,7 @@ async def test_no_key_changes_the_findings_of_others_or_crashes_a_controller(sor
 @pytest.mark.parametrize("sort", LONG_TEXTS)
 def test_annotations_that_are_read_only_after_a_failure_may_hold_any_text(sort: str) -> None:
     annotated = Pod(metadata=ObjectMeta(annotations=dict.fromkeys(keys_by_kind()["Pod"], LONG_TEXTS[sort])))
-    assert failover._last_applied_tolerations(annotated) == set()
+    assert asyncio.run(tolerations._stated(Mock(), annotated)) == set()
     assert plan.attempt_of(annotated) == plan.Attempt(0, 0)
 
 

@@ -13,6 +13,7 @@ from tests.tenants.sources import listed, modules, nodes_of
 _SUGGESTS_COMMANDS = ("kybern/explain/", "master/", "node/")
 _MATCHES_TENANTS_TEXT = (
     "kybern/explain/",
+    "master/explain/",
     "kybern/backups/",
     "kybern/api/helpers/",
     "kybern/api/records/",
@@ -51,7 +52,7 @@ def found() -> Found:
             found.command_parts.update(f"{path}: {ast.unparse(part)}" for part in commands.unvalidated_parts(nodes))
         if path.startswith(_MATCHES_TENANTS_TEXT) and any(map(imports_re, nodes)):
             found.users_of_re.add(path)
-        if path.startswith("kybern/explain/") and "'EVENTS'" in ast.dump(nodes[0]):
+        if path.startswith(("kybern/explain/", "master/explain/")) and "'EVENTS'" in ast.dump(nodes[0]):
             found.readers_of_events.add(path)
     return found
 

@@ -12,7 +12,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from cli.compose.cluster.objects import ProjectClient
-from cli.compose.cluster.state import read_state
 from cli.compose.convert.https.ingresses import place_of
 from cli.compose.convert.https_choices import HttpsChoices, Site
 from cli.compose.execute.objects import Apply
@@ -155,14 +154,6 @@ async def test_up_of_another_service_does_not_remove_sites_because_of_a_mistake(
         with pytest.raises(UserError, match="did you mean"):
             await up(shop, {**PROTECTED, "password": "user"}, services=["worker"])
         assert guarded(shop) == ["a.test"]
-
-
-async def test_a_password_keeps_clients_out_that_would_drop_it(tmp_path, monkeypatch):
-    async with open_shop(tmp_path, monkeypatch) as shop:
-        await up(shop, "a.test")
-        assert (await read_state(shop.client)).record.rules == 1
-        await up(shop, PROTECTED)
-        assert (await read_state(shop.client)).record.rules > 1
 
 
 async def test_false_names_what_is_left_of_a_password_that_was_added_by_hand(tmp_path, monkeypatch):

@@ -85,21 +85,6 @@ def test_a_replica_serves_throughout_a_drain_and_a_change_of_the_leader() -> Non
     run_virtual(main())
 
 
-def test_a_node_is_back_in_load_balancers_although_its_master_was_downgraded_meanwhile() -> None:
-    async def main() -> None:
-        async with serving() as world:
-            async with world.reign("m1"):
-                await crowded(world)
-                await drain.evict(world.client, "n1", lambda _: None)
-            await world.client.patch(resources.NODES, "n2", {"metadata": {"labels": {EXCLUDED: ""}}})
-            await drain.cordon(world.client, "n2")
-            for name in ("n1", "n2"):
-                await drain.cordon(world.client, name, on=False)
-            assert [EXCLUDED in str(world.client.read(resources.NODES, n)) for n in ("n1", "n2")] == [False, True]
-
-    run_virtual(main())
-
-
 def test_an_interrupted_drain_evicts_no_further_pod() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1"):

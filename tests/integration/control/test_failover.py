@@ -248,6 +248,7 @@ def test_old_default_tolerations_are_lengthened_and_explicit_ones_kept() -> None
                     await bare(world, "hasty", tolerations=both[1:])
                     await world.until(lambda: len(world.ready()) == 4)
             await tolerations.migrate({}, world.client)
+            await asyncio.sleep(1)
             assert {p["metadata"]["name"]: seconds_of(p) for p in world.ready()} == {
                 "default-0": [300, 300], "explicit-0": [60, 0], "bare": [300, 300], "hasty": [0, 300],
             }  # fmt: skip

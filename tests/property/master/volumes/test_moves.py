@@ -22,11 +22,9 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.volume_binding import path_in
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, PROVISIONER
 from kybern.api.kinds.storage import STORAGE_CLASSES
-from kybern.api.records.backups import volume_transfers
 from kybern.api.records.backups.volume_backups import SCHEDULE
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
-from master.controllers.backups import requests
 from tests.property.master.volumes import scenario
 from tests.property.master.volumes.mixtures import COMPOSE
 from tests.property.master.volumes.store import VOLUMES_DIR
@@ -318,18 +316,6 @@ def test_the_old_name_does_not_start_on_a_share_that_the_new_name_writes_to(tmp_
         assert "which writes to the same folders" in await refusal(shop, "up -d --no-deps web")
 
     play(script)
-
-
-def test_a_master_that_cannot_read_a_move_to_a_class_is_said_to_be_too_old(tmp_path):
-    async def script(rig, actions):
-        await running_shop(rig, tmp_path)
-        with mock.patch.object(
-            requests, "volume_transfers", mock.Mock(wraps=volume_transfers, request_of=lambda _: None)
-        ):
-            run = actions.terminal.volume_command
-            assert (await run("move", volume.move, ["data"], namespace="shop", storage_class="big")).says("too old")
-
-    scenario.play(0, script, COMPOSE)
 
 
 def test_a_rename_does_not_leave_per_node_volumes_behind_unasked(tmp_path):

@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import random
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 
@@ -64,7 +65,9 @@ async def finish(owner, line, connection):
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 30))])
-def test_the_dry_run_is_what_happens_and_no_fault_changes_the_outcome(seed, tmp_path):
+def test_the_dry_run_is_what_happens_and_no_fault_changes_the_outcome(seed, tmp_path, monkeypatch):
+    # The keys of variables depend on the project's random salt.
+    monkeypatch.setattr("cli.compose.verbs.preparation.secrets", SimpleNamespace(token_hex=lambda _: "salt"))
     expected, _ = play(seed, tmp_path)
     for fault in ("lost request", "lost answer", "kill"):
         outcomes, strikes = play(seed, tmp_path, fault)

@@ -13,7 +13,7 @@ from cli.compose.verbs.lifecycle import Lifecycle, Scope
 from cli.compose.verbs.up import Applier, ApplyOptions
 from cli.util.compose_project import TerminalOutput
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
-from kybern.api.records.backups.volume_backups import KEPT_BACKUP, SCHEDULE
+from kybern.api.records.backups.volume_backups import ROLLBACK_BACKUP, SCHEDULE
 from tests.property.master.volumes import scenario
 from tests.property.master.volumes.compose import PROJECT
 from tests.property.master.volumes.mixtures import COMPOSE
@@ -80,7 +80,7 @@ class Project:
         return {c["metadata"]["name"]: c["metadata"] for c in stored if "deletionTimestamp" not in c["metadata"]}
 
     def backed_up(self):
-        return {name for name, metadata in self.claims().items() if KEPT_BACKUP in metadata.get("annotations", ())}
+        return {name for name, metadata in self.claims().items() if ROLLBACK_BACKUP in metadata.get("annotations", ())}
 
     def running(self):
         return {each.image: each for machine in self.rig.machines.values() for each in machine.containers.values()}

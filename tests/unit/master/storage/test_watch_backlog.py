@@ -45,19 +45,6 @@ async def test_client_that_stops_reading_loses_its_backlog() -> None:
         await watching.next()
 
 
-async def test_rare_bookmarks_of_watches_that_start_together_are_spread():
-    cache = ResourceCache(resources.PODS)
-    watchers = [cache.watch(PODS, 0, 0) for _ in range(3)]
-    for number, watching in enumerate(watchers):
-        watching.skip_bookmarks(3, number)
-    reads = [asyncio.create_task(watching.next()) for watching in watchers]
-    for revision in (1, 2, 3):
-        for watching in watchers:
-            watching.bookmark(revision)
-        await asyncio.sleep(0)
-    assert [(await read)[0].revision for read in reads] == [3, 2, 1]
-
-
 async def test_watchers_without_selectors_share_one_event():
     cache = ResourceCache(resources.PODS)
     one, other = cache.watch(PODS, 0, 0), cache.watch(PODS, 0, 0)

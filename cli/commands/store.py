@@ -345,7 +345,7 @@ def snapshot_restore(
     arguments += [f"--token={token}"] if token else []
     snapshot_keys.provide(file, _connection(context).config.absolute().parent, typer.echo)
     _run_store_command("restore", context, bump_revision, [*arguments, "--", str(file)])
-    typer.echo("Roles and bindings are those of the snapshot again. Check them with `kybern user list`.")
+    typer.echo("Roles are those of the snapshot, but removed users stay locked out. `kybern user list` shows both.")
 
 
 @store.command()

@@ -62,6 +62,11 @@ async def _stated(client: Client, pod: Pod) -> set[Toleration]:
     if (owner := pod.controller) is not None and owner.kind in _WORKLOADS:
         workload = msgspec.json.decode(await client.get(_WORKLOADS[owner.kind], owner.name, pod.namespace))
         return _tolerations_in(workload["spec"].get("template", {}))
+    return last_applied(pod)
+
+
+def last_applied(pod: Pod) -> set[Toleration]:
+    """Return the tolerations of the manifest that kubectl last applied, or none. Pure."""
     # The annotation is the user's text.
     with contextlib.suppress(msgspec.DecodeError, AttributeError, RecursionError):
         return _tolerations_in(msgspec.json.decode(pod.metadata.annotations.get(ANNOTATION_LAST_APPLIED, "{}")))

@@ -18,8 +18,8 @@ from kybern.api.types import Pod
 from kybern.backups.errors import BackupError
 from kybern.config.rules.volume_backup import schedule_problem
 from master.controllers.backups.hooks import hooks_of
-from master.controllers.nodes import failover
 from master.controllers.workloads.jobs import plan
+from master.migrations import tolerations
 from node.network.pods import bandwidth
 from node.proxy.ingress.config.annotations import nginx, regexes
 from tests.tenants.keys import listed_keys
@@ -66,7 +66,7 @@ def _read_annotation(key: str, text: str) -> None:
         list(hooks_of(pod, "data"))
     with suppress(ValueError):
         bandwidth.for_plugin(values)
-    failover._last_applied_tolerations(pod)
+    tolerations.last_applied(pod)
     plan.attempt_of(pod)
     reservations_of([pod])
     schedule_problem(values.get(volume_backups.SCHEDULE, "never"))

@@ -148,7 +148,7 @@ def test_sole_member_begins_an_epoch_when_a_copy_is_put_back_but_not_when_it_res
     # As if the clock had been far ahead then.
     (tmp_path / "s1.epoch").write_text(str(MAX_CLOCK))
     shutil.rmtree(data)
-    group.kybern("snapshot", "restore", str(file))
+    assert "removed users stay locked out" in group.kybern("snapshot", "restore", str(file))
     assert revision_after_start(group) > MAX_CLOCK
 
 

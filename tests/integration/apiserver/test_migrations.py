@@ -21,6 +21,7 @@ from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
 from master.migrations import runner
+from master.migrations import table as migration_table
 from master.migrations.runner import Migrations
 from tests.background import background
 from tests.waiting import eventually_async
@@ -72,7 +73,7 @@ async def test_a_new_cluster_has_no_migration_also_after_a_restart():
         await master.create_namespaces()
         await master.migrate()
         assert await master.stored() == []
-        assert await master.done() == set(map(key_of, runner.migrations({})))
+        assert await master.done() == set(map(key_of, migration_table.migrations({})))
 
 
 async def test_an_older_cluster_keeps_four_values_and_may_unset_them():
@@ -120,7 +121,7 @@ async def test_a_refused_write_deletes_nothing_opens_nothing_and_holds_up_no_oth
     async def other(_):
         pass
 
-    table = runner.migrations({})
+    table = migration_table.migrations({})
     monkeypatch.setattr(runner, "migrations", lambda _: {1: table[1], 99: other})
     async with started() as master:
         await master.create_namespaces()

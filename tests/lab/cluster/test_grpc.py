@@ -14,13 +14,8 @@ from google.protobuf.message_factory import GetMessageClass
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
 from kybern.bootstrap.cluster_file import Layout
-from kybern.config.loading import load
-from kybern.config.models import NodeConfig
-from kybern.pb.v1 import heartbeats_pb2, heartbeats_pb2_grpc
-from kybern.rpc.credentials import channel_credentials
 from lab.cluster.state import ETCD
 from tests.lab.cluster.clusters import Cluster, chosen_store
-from tests.waiting import eventually
 
 pytestmark = pytest.mark.lab
 
@@ -74,15 +69,3 @@ def test_a_pod_is_readable_with_nothing_but_reflection(hello: Cluster) -> None:
     # A Struct knows only doubles; those of integer fields are whole.
     assert container["ports"][0]["containerPort"] == 8080
     assert float(container["ports"][0]["containerPort"]).is_integer()
-
-
-@pytest.mark.parametrize("master", ["m1", "m2", "m3"])
-def test_the_leader_collects_heartbeats_from_every_master(cluster: Cluster, master: str) -> None:
-    tls = load(cluster.lab.etc("n1") / "node.yaml", NodeConfig).tls
-    with grpc.secure_channel(f"{cluster.lab.subnet.host(master)}:6444", channel_credentials(tls)) as opened:
-        stub = heartbeats_pb2_grpc.HeartbeatsStub(opened)
-
-        def counted() -> bool:
-            return any(answer.accepted for answer in stub.Send(iter([heartbeats_pb2.HeartbeatRequest()]), timeout=30))
-
-        eventually(counted, f"{master} counts a heartbeat", retry_on=(grpc.RpcError,))

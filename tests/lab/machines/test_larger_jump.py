@@ -12,6 +12,7 @@ from tests.lab.machines.hosts import ROOT
 from tests.lab.machines.laptop import USER, Laptop
 from tests.lab.machines.released_laptop import cluster_of
 from tests.lab.machines.team import shown
+from tests.manual import session
 
 pytestmark = [pytest.mark.lab, pytest.mark.history, pytest.mark.timeout(2400)]
 
@@ -46,7 +47,10 @@ def test_a_larger_jump_changes_nothing_and_its_way_keeps_all_rows(tmp_path_facto
             assert "cannot upgrade from 0.5.0" in m1.run(f"{command} 2>&1").stdout
         _, _, *commands = shown(laptop, "kybern cluster upgrade", fails=True).strip().splitlines()
         assert m1("kybern --version") == n1("kybern --version") == released
-        assert len(commands) == 2
+        in_manual = session("docs/upgrade.md", "From an older release")
+        assert [command.strip() for command in commands] == [
+            command.replace("/home/ada/kybern", f"/home/{USER}") for command in in_manual
+        ]
         for command in commands:
             shown(laptop, command.strip())
 

@@ -98,7 +98,7 @@ def test_the_installer_keeps_the_version_that_has_served_last(site: Site) -> Non
     def install(build: str) -> None:
         source = m1.root / CHECKOUT
         packages.edited(next(source.glob(packages.WHEEL)), source, {"kybern/BUILD": build})
-        m1("deploy/install.sh kybern-*.whl", timeout=600)
+        m1(f"{typed('sudo deploy/install.sh')} kybern-*.whl", timeout=600)
 
     install("second")
     assert ".yaml" not in m1(f"ls {kept}/settings")

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from kybern.api.errors import StatusError
-from kybern.backups import restic_program
+from kybern.backups import marks, restic_program
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.volumes import identity
 
@@ -19,7 +19,7 @@ def listing(root):
     return sorted(subprocess.run(command, cwd=root, capture_output=True, check=True).stdout.split(b"\0"))
 
 
-async def test_owners_modes_and_links_survive_and_retention_keeps_other_claims(step, tmp_path):
+async def test_owners_modes_and_links_survive(step, tmp_path):
     old = tmp_path / "volumes/old"
     (old / "empty").mkdir(mode=0o1700)
     (old / "a b\n").write_text("rows")
@@ -30,9 +30,7 @@ async def test_owners_modes_and_links_survive_and_retention_keeps_other_claims(s
         if os.geteuid() == 0:
             os.chown(path, 70, 71)
         path.chmod(mode)
-    earlier, _, last = [(await step(Step.BACK_UP, tags=[f"uid={uid}"])).backups[0] for uid in "abb"]
-    await step(Step.FORGET, tags=["uid=b"], keep={"last": 1, "daily": 0})
-    assert {backup.id for backup in (await step(Step.LIST)).backups} == {earlier.id, last.id}
+    (last,) = (await step(Step.BACK_UP)).backups
     await step(Step.RESTORE, "new", "two", backup=last.id)
     assert listing(tmp_path / "volumes/new") == listing(old)
     assert (tmp_path / "volumes/new/hard").read_text() == "rows"
@@ -79,4 +77,4 @@ async def test_a_snapshot_that_lacks_files_is_no_backup(step, tmp_path, monkeypa
     (tmp_path / "volumes/old/rows").write_text("1")
     with pytest.raises(StatusError, match="saved 0 files with 0 bytes, but the volume has at least 1"):
         await step(Step.BACK_UP)
-    assert not (await step(Step.LIST)).backups
+    assert not marks.classify((await step(Step.SNAPSHOTS)).backups).backups

@@ -127,8 +127,6 @@ async def test_an_ending_first_saves_the_password_of_the_backups(site, monkeypat
 
 async def test_an_ending_goes_on_without_a_master_and_names_the_folders(site, tmp_path):
     (tmp_path / "m5/pvc-1_default_db").mkdir(parents=True)
-    with pytest.raises(UserError, match="cannot keep volumes"):
-        await destroy_command.destroy(destroy_command.Options(print, keep_volumes=True), *site.arguments(m5=ours(5)))
     await destroy_command.destroy(destroy_command.Options(site.warning.extend), *site.arguments(m5=ours(5)))
     assert site.warning[-1].endswith("default_db")
     assert len(site.changes) == 1

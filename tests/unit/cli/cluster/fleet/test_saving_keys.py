@@ -37,7 +37,7 @@ async def test_the_password_is_saved_without_an_upgrade(answer: AsyncMock, tmp_p
     secrets = [{"metadata": {"name": "other"}}, secret_of(Password("made-up"))]
     answer.return_value = json.dumps({"items": {SECRETS: secrets}})
     assert await save(tmp_path) == [f"Saved the backups' password in {tmp_path}/kybern-keys/kybern-{'a' * 12}."]
-    assert saved_keys.passwords([tmp_path / saved_keys.FOLDER], "/mnt/backup") == ["made-up"]
+    assert saved_keys.passwords([tmp_path / saved_keys.FOLDER], "/mnt/backup", report=print) == ["made-up"]
 
 
 async def test_a_cluster_without_a_password_has_nothing_to_save(answer: AsyncMock, tmp_path: Path) -> None:

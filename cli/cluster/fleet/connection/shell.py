@@ -41,7 +41,9 @@ PYTHON = '"$(dirname "$(readlink -f "$(command -v kybern || echo /opt/kybern/bin
 WITH_PREFIX = f'python={PYTHON}; KYBERN_PREFIX="${{python%/bin/python}}"'
 PYTHON_CHANGED = "its Python has changed, so Kybern cannot start: kybern cluster up"
 # Matches the errors of a `kybern` whose Python has been upgraded to another minor version, or removed.
-CANNOT_START = re.compile(r"No module named 'kybern'|/kybern: (cannot execute: required file|\S+: bad interpreter)")
+CANNOT_START = re.compile(
+    r"No module named '(cli|kybern)'|/kybern: (cannot execute: required file|\S+: bad interpreter)"
+)
 _PROGRESS = "==> "
 # Seconds without output after which the user is told that a step is still running.
 _MAX_SILENCE = 20.0

@@ -43,7 +43,9 @@ async def test_stopped_masters_start_together_before_running_ones_restart_in_tur
 
 
 @pytest.mark.parametrize(
-    "program", [f"#!{sys.executable} -IS\nimport kybern", "#!/missing/python3"], ids=["new", "gone"]
+    "program",
+    [f"#!{sys.executable} -IS\nimport cli.main", f"#!{sys.executable} -IS\nimport kybern", "#!/missing/python3"],
+    ids=["new", "new-with-the-release-before", "gone"],
 )
 async def test_any_step_that_fails_for_the_python_names_the_cure(program: str) -> None:
     with pytest.raises(HostError, match=r"^m1: its Python has changed.*kybern cluster up$"):

@@ -22,6 +22,7 @@ import signal
 import tarfile
 from collections.abc import AsyncGenerator, Awaitable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 from typing import TypeVar
 
@@ -232,8 +233,9 @@ def terminate(process: asyncio.subprocess.Process) -> None:
             os.kill(process.pid, signal.SIGTERM)
 
 
+@cache
 def resource(name: str) -> bytes:
-    """Return the content of a script file that is shipped in this package."""
+    """Return a script of this package. It is read once, because on a machine an upgrade replaces the package."""
     return (Path(__file__).parents[1] / name).read_bytes()
 
 

@@ -179,3 +179,9 @@ def test_nothing_is_picked_out_of_what_a_command_prints_for_people():
     }
     # These take the id from a token, and leave lines out of an error and of the progress that they pass on.
     assert found - of_own_scripts == {"masters.py invitation", "calling.py ask", "rolling_upgrade.py upgrade"}
+
+
+async def test_scripts_still_run_after_a_downgrade_has_replaced_this_installation(monkeypatch, tmp_path) -> None:
+    assert await Shell("m1").ask("echo before") == "before"
+    monkeypatch.setattr("cli.cluster.fleet.connection.shell.__file__", str(tmp_path / "gone" / "shell.py"))
+    assert await Shell("m2").ask("echo after") == "after"

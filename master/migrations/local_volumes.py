@@ -16,7 +16,9 @@ async def migrate(client: Client) -> None:
     """Make them `local` volumes, which backup tools do not skip, and whose nodes remove their directories."""
     volumes = (msgspec.json.decode(item, type=StorageObject) for item in (await client.list(PERSISTENT_VOLUMES)).items)
     own = (each for each in volumes if each.metadata.annotations.get(PROVISIONED_BY) == PROVISIONER)
-    await attempt_all(partial(_convert, client, each) for each in own if "hostPath" in each.spec and not each.deleting)
+    # A `local` volume must name its node, which a copy that somebody has made by hand may not do.
+    old = (each for each in own if "hostPath" in each.spec and "nodeAffinity" in each.spec and not each.deleting)
+    await attempt_all(partial(_convert, client, each) for each in old)
 
 
 async def _convert(client: Client, volume: StorageObject) -> None:

@@ -20,7 +20,7 @@ from kybern.config.models import Cluster
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
-from master.migrations import runner
+from master.migrations import local_volumes, runner
 from master.migrations import table as migration_table
 from master.migrations.runner import Migrations
 from tests.background import background
@@ -140,6 +140,15 @@ async def test_a_refused_write_deletes_nothing_opens_nothing_and_holds_up_no_oth
                 client.refuses = False
                 await eventually_async(lambda: has_done(1, 99))
         assert await master.stored() == [OLD]
+
+
+async def test_a_copy_of_a_provisioned_volume_that_names_no_node_stays_and_lets_the_migration_end():
+    spec = {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/srv/rows"}}
+    async with started() as master:
+        metadata = {"name": "copy", "annotations": {PROVISIONED_BY: PROVISIONER}}
+        created = await master.client.create(PERSISTENT_VOLUMES, {"metadata": metadata, "spec": spec})
+        await local_volumes.migrate(master.client)
+        assert await master.client.get(PERSISTENT_VOLUMES, "copy") == created
 
 
 async def test_only_provisioned_host_path_volumes_become_local_ones_and_keep_their_path():

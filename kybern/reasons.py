@@ -197,8 +197,6 @@ NODE_PRESSURE = _reason("NodePressure")
 # [Two machines have one name](../troubleshooting.md#two-machines-with-one-name).
 DUPLICATE_NODE = _reason("DuplicateNode")
 NODE_CONTESTED = _reason("NodeContested")
-# The node's condition of this name is true, and its agent reports nothing more exact.
-NETWORK_DEGRADED = _reason("NetworkDegraded")
 # The node's Ingress proxy does not listen.
 INGRESS_PROXY_DOWN = _reason("IngressProxyDown")
 # The node's [firewall](../firewall.md) keeps visitors from its Ingress proxy. An Ingress or a Gateway has this

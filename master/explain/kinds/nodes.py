@@ -13,7 +13,6 @@ from kybern.api.records.nodes.node_claims import Twin, claim_of, twin_of
 from kybern.api.resources import PODS
 from kybern.api.types import Node, Pod
 from kybern.api.types.ingresses import proxy_problem
-from kybern.api.types.network import NETWORK_DEGRADED
 from kybern.explain.model import Diagnosis, State, also, broken, fine
 from kybern.findings import Finding, Next, Severity
 from kybern.formatting import ago, command_line, count, ref, sentence, several
@@ -44,7 +43,7 @@ def node_health(node: Node, now: datetime) -> Diagnosis:
     pressed = general is not None and general.reason == reasons.NODE_PRESSURE
     explained = any(f.reason == reasons.DISK_FILLING if pressed else f.severity is Severity.CRITICAL for f in own)
     if general is None:
-        verdict = _proxy_and_network(node, fine(about, says))
+        verdict = _with_proxy(node, fine(about, says))
     else:
         verdict = broken(about, says, *(() if explained and not is_lost(node) else (general,)))
     twin = twin_of(node.metadata.annotations)
@@ -65,13 +64,8 @@ def published(node: Node) -> list[Finding]:
     return [f for f in findings if f.reason in reasons.ABOUT_CERTIFICATE] if is_lost(node) else findings
 
 
-def _proxy_and_network(node: Node, verdict: Diagnosis) -> Diagnosis:
+def _with_proxy(node: Node, verdict: Diagnosis) -> Diagnosis:
     step = Next("On that machine, read the agent's log", "journalctl -u kybern-node", node.name)
-    degraded = next((c for c in node.status.conditions if c.type == NETWORK_DEGRADED and c.true), None)
-    # An agent that publishes findings has one for each part of its network.
-    if degraded is not None and node_findings.FEATURE not in node.status.declared_features:
-        finding = Finding(reasons.NETWORK_DEGRADED, f"Node {node.name} reports: {sentence(degraded.message)}.", step)
-        verdict = broken(ref(node, "Node"), "runs pods, but its network is degraded", finding)
     if problem := proxy_problem(node):
         cause = f"The Ingress proxy of node {node.name} does not listen: {sentence(problem)}."
         verdict = also(verdict, [Finding(reasons.INGRESS_PROXY_DOWN, cause, step, severity=Severity.WARNING)])

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from kybern.api.types.network import FAULT_OF_NODE, NETWORK_DEGRADED, RULES_APPLIED, RULES_REFUSED
+from kybern.api.types.network import FAULT_OF_NODE, RULES_APPLIED, RULES_REFUSED
 from kybern.clock import rfc3339
 from kybern.config.models import Cluster as ClusterSettings
 from kybern.explain.model import State
@@ -49,18 +49,6 @@ async def test_the_advice_goes_to_whoever_has_the_fault(annotations, command):
     finding = (await cluster.why("networkpolicy", "p")).finding
     assert finding is not None
     assert command in finding.next.command
-
-
-async def test_a_ready_node_with_missing_rules_is_not_healthy():
-    cluster = Cluster()
-    conditions = [
-        {"type": "Ready", "status": "True"},
-        {"type": NETWORK_DEGRADED, "status": "True", "message": "no nft"},
-    ]
-    cluster.add({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": {"conditions": conditions}})
-    answer = await cluster.why("node", "n1")
-    assert answer.finding is not None
-    assert "no nft" in answer.finding.cause
 
 
 async def test_the_cluster_s_own_dns_service_needs_no_endpoints():

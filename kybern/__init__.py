@@ -1,4 +1,4 @@
-"""The API, clients and utilities that the daemons share, and above them the `kybern` command and its libraries.
+"""The API, clients and utilities that the daemons and the `kybern` command share.
 
 The counterpart of Kubernetes' staging repositories (apimachinery, client-go, component-base) and of kubeadm.
 """

@@ -189,8 +189,12 @@ _Files = Sequence[tuple[Path, Mapping[str, Any]]]
 
 def _read(file: Path) -> Mapping[str, Any]:
     try:
-        document = yaml.safe_load(file.read_bytes())
+        data = file.read_bytes()
+        document = yaml.safe_load(data)
     except (OSError, yaml.YAMLError) as error:
+        if isinstance(error, yaml.reader.ReaderError) and error.encoding == "utf-8":
+            line = data.count(b"\n", 0, error.position) + 1
+            raise KubeconfigError(f"{file}, line {line}: this is not UTF-8 text") from error
         raise KubeconfigError(f"{file} cannot be read: {' '.join(str(error).split())}") from error
     if not isinstance(document, dict):
         raise KubeconfigError(f"{file} is not a kubeconfig")

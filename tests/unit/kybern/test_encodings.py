@@ -43,6 +43,12 @@ def test_a_kubeconfig_reads_like_the_clean_one(tmp_path, encoding):
     assert read_access([saved(tmp_path / "config", KUBECONFIG.replace("USER", "token: t"), encoding)]).token == "t"
 
 
+def test_a_kubeconfig_in_latin_1_is_refused_with_the_cause(tmp_path):
+    (file := tmp_path / "config").write_text("kind: Config\n" + KUBECONFIG, "latin-1")
+    with pytest.raises(KubeconfigError, match="line 2: this is not UTF-8 text"):
+        read_access([file])
+
+
 @MARKED
 async def test_a_renewal_replaces_only_the_token(tmp_path, monkeypatch, encoding):
     now, later = (datetime(year, 1, 1, tzinfo=UTC) for year in (2030, 2031))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -80,7 +81,8 @@ def load(asked: LoadOptions) -> Project:
     folder = asked.folder or files[0].absolute().parent
     values = _environment(folder, asked)
     name_variable = values.get("COMPOSE_PROJECT_NAME")
-    name = asked.name or name_variable or _declared_name(files, values) or folder.name
+    folder_name = Path(os.path.normpath(folder)).name
+    name = asked.name or name_variable or _declared_name(files, values) or folder_name
     values["COMPOSE_PROJECT_NAME"] = re.sub(r"^[^a-z0-9]+|[^a-z0-9_-]", "", name.lower())
     variables = Variables(values)
     document: Document = {}
@@ -94,7 +96,7 @@ def load(asked: LoadOptions) -> Project:
     profiles = {name: [str(p) for p in service.get("profiles") or ()] for name, service in services.items()}
     inactive = {n: p for n, p in profiles.items() if p and "*" not in active_profiles and not active_profiles & set(p)}
     return Project(
-        name=normal_name(asked.name or name_variable or document.get("name") or folder.name),
+        name=normal_name(asked.name or name_variable or document.get("name") or folder_name),
         services={n: s for n, s in services.items() if n not in inactive},
         folder=folder,
         **{part: document.get(part) or {} for part in _SECTIONS[1:]},

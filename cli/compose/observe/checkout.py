@@ -52,15 +52,16 @@ def is_elsewhere(folder: Path, own: Origin, last: Deploy) -> bool:
     """
     if (other := last.origin) is None:
         return False
+    is_same_folder = os.path.normpath(own.folder) == os.path.normpath(other.folder)
     if own.inner_path is None or other.inner_path is None:
         # Without git, a CI job that gets a new machine for each run has only its folder in common with the last run.
-        return own.folder != other.folder
+        return not is_same_folder
     if own.inner_path != other.inner_path:
         return True
     # Two CI jobs may check different repositories out into one folder.
     if set(own.remotes) & _repositories(other) or set(other.remotes) & _repositories(own):
         return False
-    if own.folder == other.folder and not (own.remotes and other.remotes):
+    if is_same_folder and not (own.remotes and other.remotes):
         return False
     commit = _COMMIT.match(last.commit)
     return commit is None or _git(folder, "cat-file", "-e", f"{commit[0]}^{{commit}}") is None

@@ -1,9 +1,10 @@
 # Kybern. `make up` brings a cluster up on this machine, `make test` runs the quick tests; `make help` lists the rest.
 SHELL := /bin/bash
-# The distribution's interpreter if it is new enough: it is built for speed, and kept secure with the rest of the system.
+# The version in .python-version is the newest for which all libraries have builds. Without it, the distribution's does.
 ifndef PYTHON
-PYTHON := $(shell /usr/bin/python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
-            && echo /usr/bin/python3 || echo python3)
+PYTHON := $(shell for python in python$$(cat .python-version) /usr/bin/python3; do \
+            $$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$python && exit; \
+            done; echo python3)
 endif
 VENV := .venv
 BIN := $(VENV)/bin

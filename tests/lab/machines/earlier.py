@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import tempfile
@@ -50,6 +51,8 @@ def wheel(commit: str, folder: Path) -> Path:
     """Build a commit's wheel in a folder. Its installer accepts the libraries of the tests' environment."""
     export(commit, folder)
     shutil.copy(ROOT / "constraints.txt", folder)
+    project = folder / "pyproject.toml"
+    project.write_text(re.sub(r',<[0-9.]+(?=[";])', "", project.read_text()))
     return build(folder)
 
 

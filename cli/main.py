@@ -59,6 +59,9 @@ def main() -> int:
     gc.set_threshold(300_000)
     # Python has no stream for a closed descriptor, and commands ask theirs whether it is a terminal.
     sys.stdin = sys.stdin or io.TextIOWrapper(io.BytesIO())
+    # Like kubectl and docker, the command writes UTF-8 in every locale, and a file's name as the bytes that it has.
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")
     try:
         return run(sys.argv[1:])
     finally:

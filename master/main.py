@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from kybern import daemon, pki
+from kybern import daemon, pki, presence
 from kybern.api import resources
 from kybern.bootstrap import encryption_key
 from kybern.client.grpc import GrpcClient
@@ -330,7 +330,7 @@ def load_ca_pair(ca: Path) -> KeyPair | None:
     """
     key = ca.with_suffix(".key")
     try:
-        return pki.load_key_pair(ca, key) if key.exists() else None
+        return pki.load_key_pair(ca, key) if presence.exists(key) else None
     except StartupError as error:
         log.warning("certificates cannot be signed: %s", error)
         return None

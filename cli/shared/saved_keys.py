@@ -67,8 +67,11 @@ async def of_cluster(api: ObjectsClient) -> Keys:
     )
 
 
-def save(kubeconfigs: Sequence[Path], saved: Keys, report: Report) -> None:
-    """Write the files that are missing, and say so. A failure is a warning, because the cluster has the keys too."""
+def save(kubeconfigs: Sequence[Path], saved: Keys, report: Report) -> bool:
+    """Write the files that are missing, say so, and return whether all are there.
+
+    A failure is a warning, because the cluster has the keys too.
+    """
     root = next(filter(Path.exists, kubeconfigs), kubeconfigs[0]).absolute().parent / FOLDER
     folder = root / re.sub(r"[^\w-]", "-", f"{saved.cluster}-{saved.ca_id[:_ID_LENGTH]}")
     news = []
@@ -86,9 +89,10 @@ def save(kubeconfigs: Sequence[Path], saved: Keys, report: Report) -> None:
             news.append("the backups' password")
     except OSError as error:
         report(warning(f"the keys that a restore needs are not saved in {folder}: {error.strerror or error}"))
-        return
+        return False
     if news:
         report(f"Saved {' and '.join(news)} in {folder}.")
+    return True
 
 
 def _write(folder: Path, kind: str, text: str) -> bool:

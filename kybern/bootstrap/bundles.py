@@ -13,7 +13,7 @@ from typing import Literal, TypeVar
 
 import msgspec
 
-from kybern import atomic_file
+from kybern import atomic_file, presence
 from kybern.bootstrap.certificates import Files
 from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.config import yaml_edit
@@ -45,7 +45,7 @@ def refuse_existing(folder: Path, names: Iterable[str]) -> None:
     Raises:
         UserError: naming them.
     """
-    if conflicts := [name for name in names if (folder / name).exists()]:
+    if conflicts := [name for name in names if presence.exists(folder / name)]:
         listed = ", ".join(conflicts[:3]) + (f" and {len(conflicts) - 3} more" if len(conflicts) > 3 else "")
         raise UserError(
             f"{folder} already has {listed}; nothing was written",
@@ -95,7 +95,7 @@ def load_config(path: Path, kind: type[_Config]) -> _Config | None:
     Raises:
         UserError: when it cannot be read or is not valid.
     """
-    if not path.exists():
+    if not presence.exists(path):
         return None
     try:
         return load(path, kind)
@@ -110,7 +110,7 @@ def read_cluster(folder: Path) -> ClusterFile:
         UserError: when the folder has none.
     """
     path = folder / CLUSTER_FILE
-    if not path.exists():
+    if not presence.exists(path):
         raise UserError(
             f"there is no {path}: this machine belongs to no cluster yet",
             "`kybern cluster up root@HOST` creates a cluster from this computer. If you have one, give its kubeconfig "
@@ -176,4 +176,4 @@ def _target(path: Path) -> Path:
 def _mode(path: Path) -> int:
     if path.name.endswith((".key", ".kubeconfig")):
         return 0o600
-    return stat.S_IMODE(path.stat().st_mode) if path.exists() else 0o644
+    return stat.S_IMODE(path.stat().st_mode) if presence.exists(path) else 0o644

@@ -12,7 +12,7 @@ from pathlib import Path
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from kybern import atomic_file
+from kybern import atomic_file, presence
 from kybern.bootstrap import bundles
 from kybern.bootstrap.certificates import ENCRYPTION_FILE
 from kybern.config import encryption
@@ -36,7 +36,7 @@ def provide(config_file: Path, config: MasterConfig) -> MasterConfig:
     path = folder / ENCRYPTION_FILE
     try:
         # Data may be encrypted with the keys of a file that `master.yaml` no longer names.
-        rules = encryption.read(path) if path.exists() else (encryption.for_secrets(derived(config)),)
+        rules = encryption.read(path) if presence.exists(path) else (encryption.for_secrets(derived(config)),)
         if len(rules) == 1 and rules[0].keys:
             text = encryption.WAITING + encryption.render(Rule(rules[0].resources, None, rules[0].keys))
             bundles.write(folder, {ENCRYPTION_FILE: text.encode()}, force=True)

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from kybern import atomic_file, pki
+from kybern import atomic_file, pki, presence
 from kybern.bootstrap import bundles
 from kybern.bootstrap.bundles import CA_FILE, CLUSTER_FILE
 from kybern.bootstrap.certificates import Files
@@ -48,7 +48,7 @@ def existing_config(path: Path, kind: type[_Config]) -> _Config | None:
         UserError: when it is not valid. Replacing it would lose the administrator's settings.
     """
     try:
-        return None if path.is_file() and not path.stat().st_size else bundles.load_config(path, kind)
+        return None if presence.is_file(path) and not path.stat().st_size else bundles.load_config(path, kind)
     except UserError as error:
         raise UserError(
             f"{error}; nothing was changed", "correct the file, or move it away to start from the defaults"
@@ -89,7 +89,9 @@ def apply(folder: Path, plan: Plan, now: datetime, report: Report) -> None:
             ) from error
     files |= plan.files
     try:
-        old = {path: path.read_bytes() for path in (*(folder / n for n in files), *plan.obsolete) if path.exists()}
+        old = {
+            path: path.read_bytes() for path in (*(folder / n for n in files), *plan.obsolete) if presence.exists(path)
+        }
         files = {name: data for name, data in files.items() if old.get(folder / name) != data}
         replaced = {path: old[path] for path in (*(folder / n for n in files), *plan.obsolete) if path in old}
         copies = folder / f"replaced-{now:%Y%m%dT%H%M%SZ}-{secrets.token_hex(2)}"

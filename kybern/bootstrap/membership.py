@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from kybern import atomic_file, linux, pki
+from kybern import atomic_file, linux, pki, presence
 from kybern.bootstrap import bundles, ca_replacement, host_files, rejoin
 from kybern.bootstrap.bundles import CA_FILE, CLUSTER_FILE, Manifest, load_config
 from kybern.bootstrap.certificates import (
@@ -93,13 +93,13 @@ def init(file: ClusterFile, name: str, layout: Layout, now: datetime, *, force: 
 
 def _has_encryption(folder: Path) -> bool:
     master = host_files.existing_config(folder / "master.yaml", MasterConfig)
-    return (folder / ENCRYPTION_FILE).exists() or (master is not None and master.encryption is not None)
+    return presence.exists(folder / ENCRYPTION_FILE) or (master is not None and master.encryption is not None)
 
 
 def _refuse_to_split(folder: Path) -> None:
     """With new CAs, a member of the store would wait for the other members, which go on as the old cluster."""
     store, file = host_files.existing_config(folder / "store.yaml", StoreConfig), host_files.existing_cluster(folder)
-    if store is None or not (store.data_dir / "identity.json").exists():
+    if store is None or not presence.exists(store.data_dir / "identity.json"):
         return
     if others := sorted((file.members if file is not None else store.members).keys() - {store.name}):
         raise UserError(
@@ -185,7 +185,7 @@ def _store_config_with_members(folder: Path, file: ClusterFile, names: Iterable[
     start a second group.
     """
     store = load_config(folder / "store.yaml", StoreConfig)
-    if store is None or not (store.data_dir / "identity.json").exists():
+    if store is None or not presence.exists(store.data_dir / "identity.json"):
         return {}
     others, ports = {name: file.members[name] for name in names if name != store.name}, file.ports
     updated = msgspec.structs.replace(  # type: ignore[type-var] # it is a struct
@@ -203,7 +203,7 @@ def enable_joining(folder: Path) -> bool:
         UserError: when a file cannot be read or written.
     """
     master = load_config(folder / "master.yaml", MasterConfig)
-    if master is None or master.issuing_dir is not None or not Layout(folder, folder).key("ca").exists():
+    if master is None or master.issuing_dir is not None or not presence.exists(Layout(folder, folder).key("ca")):
         return False
     file = bundles.read_cluster(folder)
     address = f"{file.members[master.name]}:{file.ports.join}"
@@ -269,7 +269,7 @@ def join_node(bundle: Path, layout: Layout, options: NodeOptions, *, force: Forc
     manifest, files = _open_bundle(bundle, "node")
     folder, plan = layout.folder, Plan(files)
     before = _own_cluster(folder, manifest, files)
-    if not (folder / "store.yaml").exists():
+    if not presence.exists(folder / "store.yaml"):
         plan.configs[CLUSTER_FILE] = manifest.cluster
     elif before is None:
         raise UserError(
@@ -393,7 +393,7 @@ def own_certificates(folder: Path, cas: ClusterCAs, now: datetime) -> Files:
         files |= master_files(file, store.name, cas, now, CERTIFICATE_LIFETIME, api_addresses(folder))
     if (node := load_config(folder / "node.yaml", NodeConfig)) is not None:
         files |= node_files(file, node.name, node.address, cas.api, now, CERTIFICATE_LIFETIME)
-    if (folder / KUBECONFIG_FILE).exists():
+    if presence.exists(folder / KUBECONFIG_FILE):
         previous = read_kubeconfig(folder)
         files |= admin_files(file, cas.api, now, CERTIFICATE_LIFETIME, local_master_name(folder), previous)
     return files
@@ -439,7 +439,7 @@ def load_cluster_cas(folder: Path) -> ClusterCAs:
             "no certificates are issued while the cluster's CAs are being replaced",
             f"`{ca_replacement.COMMAND}` finishes a replacement that was interrupted",
         )
-    if not layout.key("ca").exists():
+    if not presence.exists(layout.key("ca")):
         raise UserError(
             f"this host cannot issue certificates: {layout.key('ca')} is not here",
             "run this on the first master; on another master, `kybern certs renew --authority` fetches the keys",

@@ -11,7 +11,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import TypeVar
 
-from kybern import pki
+from kybern import pki, presence
 from kybern.bootstrap import bundles, ca_replacement, rejoin
 from kybern.bootstrap.bundles import CA_FILE, CLUSTER_FILE
 from kybern.bootstrap.certificates import ENCRYPTION_FILE, ClusterCAs, Files, admin_files, ca_in, master_files
@@ -39,7 +39,7 @@ def collect(config: MasterConfig) -> Files:
         UserError: when it lacks the CA's key, or a file cannot be read.
     """
     folder = config.issuing_dir or config.tls.ca.parents[1]
-    if not (folder / _CA_KEY).exists():
+    if not presence.exists(folder / _CA_KEY):
         hint = "`sudo kybern certs renew --authority` there fetches it"
         raise UserError(f"master {config.name} does not have the CA's key", hint)
     paths = {
@@ -51,7 +51,7 @@ def collect(config: MasterConfig) -> Files:
         **{
             name: folder / name
             for name in ("store.yaml", "pki/store-ca.crt", "pki/store-ca.key")
-            if (folder / name).exists()
+            if presence.exists(folder / name)
         },
     }
     try:

@@ -39,11 +39,9 @@ def refuse_aliases(data: bytes) -> None:
     if b"*" not in data:
         return
     with contextlib.suppress(yaml.YAMLError):
-        aliases = (token for token in yaml.scan(data, yaml.SafeLoader) if isinstance(token, yaml.AliasToken))
-        if (token := next(aliases, None)) is not None:
-            raise ValueError(
-                f"line {token.start_mark.line + 1}: aliases are not allowed; quote a value that starts with *"
-            )
+        aliases = (token.start_mark for token in yaml.scan(data, yaml.SafeLoader) if isinstance(token, yaml.AliasToken))
+        if (mark := next(aliases, None)) is not None:
+            raise ValueError(f"line {mark.line + 1}: aliases are not allowed; quote a value that starts with *")
 
 
 def check(data: bytes) -> None:

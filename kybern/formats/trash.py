@@ -14,6 +14,8 @@ from pathlib import Path
 
 import msgspec
 
+from kybern import presence
+
 FOLDER = ".trash"
 RECORD = "record.json"
 # An entry with this file is being purged, so its data is incomplete.
@@ -103,15 +105,15 @@ def indexed_folders(data_dir: Path) -> set[Path]:
 
 def entries_in(folder: Path) -> list[Entry]:
     """What a trash folder holds, without what a crash has left before a rename or during a purge."""
-    entries = [Entry(data, read_record(data.parent)) for data in sorted(folder.glob("*/*")) if data.is_dir()]
-    return [entry for entry in entries if not (entry.folder / PURGING).exists()]
+    entries = [Entry(data, read_record(data.parent)) for data in sorted(folder.glob("*/*")) if presence.is_dir(data)]
+    return [entry for entry in entries if not presence.exists(entry.folder / PURGING)]
 
 
 def undeleted_in(folder: Path) -> list[Entry]:
     """The entries of a trash folder whose data is a claim's again, and so is not at `Entry.data`."""
     records = ((mark.parent, read_record(mark.parent)) for mark in sorted(folder.glob(f"*/{UNDELETED}")))
     entries = (Entry(entry / Path(record.path).name, record) for entry, record in records if record is not None)
-    return [entry for entry in entries if not entry.data.exists()]
+    return [entry for entry in entries if not presence.exists(entry.data)]
 
 
 def read_record(entry: Path) -> Record | None:

@@ -21,7 +21,7 @@ from master.alerts import failures, urls
 
 # Plugins that use the master's own programs, devices, log or desktop, or need a file of keys.
 LOCAL_PLUGINS = frozenset(
-    {"blink1", "cups", "dbus", "fcm", "glib", "gnome", "growl", "macosx", "syslog", "vapid", "windows"}
+    {"blink1", "cups", "dbus", "fcm", "glib", "gnome", "growl", "macosx", "swiftdialog", "syslog", "vapid", "windows"}
 )
 _FILE_OPTION = re.compile(r"template|pgp.*|wkd|.*file")
 # These options would hide a failure, interpret the text as markup, or split the text into several messages.

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any
 
 import aiohttp
 import jwt
@@ -82,11 +82,13 @@ class Issuers:
         """
         config, keys = self._issuers[issuer]
         try:
-            key = await keys.of(jwt.get_unverified_header(token).get("kid"))
+            header = jwt.get_unverified_header(token)
+            key = (await keys.of(header.get("kid"))).get(str(header.get("alg")))
+            if key is None:
+                raise TokenRejectedError("its algorithm does not fit the issuer's key")
             claims = jwt.decode(
                 token,
-                key.public,
-                algorithms=key.algorithms,
+                key,
                 audience=config.issuer.audiences,
                 issuer=issuer,
                 # Times are compared below, by the clock that was passed in.
@@ -110,16 +112,15 @@ def _number(value: Any) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool)
 
 
-class _Key(NamedTuple):
-    public: Any
-    algorithms: list[str]
+# A public key, for each algorithm that it fits.
+_Key = dict[str, jwt.Key]
 
 
 def _key_of(document: dict[str, Any]) -> _Key:
     """`alg` is optional, and an RSA key without it fits every algorithm for RSA. A curve has only one."""
     key = jwt.PyJWK(document)
     fitting = ("RS", "PS") if key.key_type == "RSA" and not document.get("alg") else (key.algorithm_name,)
-    return _Key(key.key, [name for name in _ALGORITHMS if name.startswith(fitting)])
+    return {name: jwt.Key.load(key.key, name) for name in _ALGORITHMS if name.startswith(fitting)}
 
 
 class _KeySet:

@@ -130,7 +130,7 @@ class TokenSigner:
         if subject.makers:
             claims[MADE_BY] = list(subject.makers)
         key = self._keys().signing
-        return jwt.encode(claims, key, algorithm=ALGORITHM, headers={"kid": _key_id(key)})
+        return jwt.encode(claims, jwt.Key.load(key, ALGORITHM), headers={"kid": _key_id(key)})
 
     def read(self, token: str, audiences: tuple[str, ...] = ()) -> tuple[TokenSubject, int]:
         """Verify a token for one of the audiences; returns its identity and expiry (seconds since the epoch).
@@ -147,8 +147,7 @@ class TokenSigner:
                 key = keys.retiring
             claims = jwt.decode(
                 token,
-                key.public_key(),
-                algorithms=[ALGORITHM],
+                jwt.Key.load(key.public_key(), ALGORITHM),
                 audience=audiences or self.issuer,
                 issuer=self.issuer,
                 # Times are compared below, by the clock that was passed in.

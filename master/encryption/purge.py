@@ -12,7 +12,7 @@ from pathlib import Path
 
 import grpc.aio
 
-from kybern import atomic_file
+from kybern import atomic_file, presence
 from kybern.bootstrap import health_checks
 from kybern.bootstrap.bundles import load_config
 from kybern.client.encrypted import Keyring
@@ -49,7 +49,7 @@ async def purge_files(config: MasterConfig, keyring: Keyring) -> None:
     Raises:
         UserError, OSError: when something is left. A snapshot that fails holds up no other.
     """
-    if (alerts := config.service_account_key.with_name(COPY_FILE)).exists():
+    if presence.exists(alerts := config.service_account_key.with_name(COPY_FILE)):
         from master.alerts import local_copy  # noqa: PLC0415 - a master without alerts does without their modules
 
         await asyncio.to_thread(local_copy.encrypt, alerts, keyring)
@@ -82,7 +82,7 @@ def _snapshots_of(folder: Path) -> list[Path]:
     # A master with another folder, as in a lab, may share its machine with an installed one.
     paths = sorted(snapshots.BEFORE_UPGRADE.glob("*.snapshot")) if folder == _INSTALLED else []
     member = load_config(folder / "store.yaml", StoreConfig)
-    if member is None or member.backup_directory is None or not member.backup_directory.exists():
+    if member is None or member.backup_directory is None or not presence.exists(member.backup_directory):
         return paths
     # The member may have begun this one before the compaction.
     for part in member.backup_directory.glob(".*.part"):

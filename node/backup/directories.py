@@ -12,7 +12,7 @@ import errno
 import os
 from pathlib import Path
 
-from kybern import atomic_file
+from kybern import atomic_file, presence
 from kybern.api.records.replication import is_replicated
 from kybern.backups.errors import BackupError
 from kybern.formats.trash import Claim, Removal
@@ -31,7 +31,7 @@ def missing(path: Path, expected: str) -> str:
 
 def has_files(path: Path) -> bool:
     """Return whether a path is a directory that is not empty."""
-    return path.is_dir() and not tree.is_empty(path)
+    return presence.is_dir(path) and not tree.is_empty(path)
 
 
 def staging_of(path: Path) -> Path:
@@ -58,7 +58,7 @@ def begin_restore(path: Path) -> Path:
 
 def can_rename(folder: Path, path: Path) -> bool:
     """Return whether an entry of `folder` can be renamed to `path`, whose parent need not exist yet."""
-    parent = next(parent for parent in path.parents if parent.is_dir())
+    parent = next(parent for parent in path.parents if presence.is_dir(parent))
     # Two mounts of one file system have the same device, and the kernel still refuses to rename between them.
     return not is_replicated(path) and _mount_of(folder) == _mount_of(parent)
 
@@ -96,7 +96,7 @@ def restored_in(staging: Path, original: str, size: int) -> Path:
     """
     restored = staging / original.lstrip("/")
     # A link in the snapshot must not lead to a directory of the host.
-    if restored == staging or restored.resolve() != restored or not restored.is_dir():
+    if restored == staging or restored.resolve() != restored or not presence.is_dir(restored):
         raise BackupError(f"the backup does not hold the directory {original}")
     if size and not measure(restored).settled_files:
         raise BackupError(f"the backup has no files, although the volume had {size} bytes")
@@ -105,7 +105,7 @@ def restored_in(staging: Path, original: str, size: int) -> Path:
 
 def is_unmounted(path: Path) -> bool:
     """Return whether a path is in a replicated file system that is not mounted here."""
-    return is_replicated(path) and not path.parent.is_dir()
+    return is_replicated(path) and not presence.is_dir(path.parent)
 
 
 def remove(
@@ -120,7 +120,7 @@ def remove(
         # directory its identity.
         if (expected and actual == expected) or identity.origin_of(path):
             trash.discard(path, reason, claim, hold)
-        elif not actual and staging_of(path).is_dir():
+        elif not actual and presence.is_dir(staging_of(path)):
             # The restore died before it could give the directory its identity.
             trash.discard(path, Removal.UNUSED)
     _discard_staging(trash, path)

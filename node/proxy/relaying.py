@@ -135,7 +135,7 @@ class Relaying:
                 await ready(listener)
                 with contextlib.suppress(OSError):
                     data, client = listening.recvfrom(_CHUNK_BYTES)
-                    name = (_CONNECTION, self._group, *route, *client[:2])
+                    name: Name = (_CONNECTION, self._group, *route, *client[:2])
                     if name not in self._connections and len(self._connections) < MAX_CONNECTIONS:
                         with _socket(route.target_host, socket.SOCK_DGRAM) as flow:
                             flow.connect((route.target_host, route.target_port))

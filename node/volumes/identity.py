@@ -20,7 +20,7 @@ from pathlib import Path
 
 import msgspec
 
-from kybern import atomic_file
+from kybern import atomic_file, presence
 from node.volumes.fs import tree
 
 _ATTRIBUTE = "trusted.kybern.volume"
@@ -95,7 +95,7 @@ def read(path: Path) -> DirectoryState:
     """
     marker, copied = _read_marker(path)
     marked = marker.identity if marker is not None else ""
-    if not path.is_dir():
+    if not presence.is_dir(path):
         return DirectoryState(exists=False, marked=marked)
     if label := _read_attribute(path):
         name, _, identity = label.rpartition("/")
@@ -114,7 +114,7 @@ def write(path: Path, identity: str) -> None:
     Raises:
         OSError: when the disk refuses.
     """
-    if not path.is_dir():
+    if not presence.is_dir(path):
         # The parent keeps the host's users out.
         atomic_file.make_directories(path.parent, mode=0o700)
         path.mkdir()
@@ -162,7 +162,7 @@ def origin_of(path: Path) -> Path | None:
 
 def is_confirmed(path: Path) -> bool:
     """Whether a directory is or was its volume's own, so that pods may have written to it."""
-    return not _unconfirmed_mark(path).exists()
+    return not presence.exists(_unconfirmed_mark(path))
 
 
 def confirmation_of(path: Path) -> bool | None:
@@ -171,7 +171,7 @@ def confirmation_of(path: Path) -> bool | None:
         return False
     # Stored (0.2.0): its agents do not mark the targets of transfers as unconfirmed.
     marker, _ = _read_marker(path)
-    if marker is not None and path.is_dir() and (marker.marks_targets or claims_of(path, marker.identity)):
+    if marker is not None and presence.is_dir(path) and (marker.marks_targets or claims_of(path, marker.identity)):
         return True
     return None
 
@@ -211,7 +211,7 @@ def note_use(path: Path, identity: str, claim_uid: str) -> None:
 
 def looks_unmounted(path: Path) -> bool:
     """Whether the nearest existing directory above a path is empty, as the mount point of an absent disk is."""
-    return tree.is_empty(next(parent for parent in path.parents if parent.is_dir()))
+    return tree.is_empty(next(parent for parent in path.parents if presence.is_dir(parent)))
 
 
 class _LastSeen(msgspec.Struct):

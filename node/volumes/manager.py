@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from kybern import presence
 from kybern.api import quantity
 from kybern.api.errors import StatusError
 from kybern.api.pod_resources import of_whole_pod
@@ -84,7 +85,7 @@ class VolumeManager:
         """The uids of the pods that have a directory."""
 
         def read() -> set[str]:
-            return {p.name for p in self._pods.iterdir()} if self._pods.is_dir() else set()
+            return {p.name for p in self._pods.iterdir()} if presence.is_dir(self._pods) else set()
 
         return await self._blocking(read)
 
@@ -227,7 +228,7 @@ class VolumeManager:
         def remove() -> None:
             if self._layout is not None:
                 self._layout.remove(uid)
-            if not root.exists():
+            if not presence.exists(root):
                 return
             self._mounter.unmount_below(root)
             try:
@@ -305,7 +306,7 @@ class VolumeManager:
 
     def _empty_dir(self, path: Path, spec: PodSpec, source: EmptyDirSource, group: int | None) -> None:
         # After a reboot the directory exists, but its tmpfs is new.
-        created = not (path.is_mount() if source.medium else path.is_dir())
+        created = not (path.is_mount() if source.medium else presence.is_dir(path))
         path.mkdir(parents=True, exist_ok=True)
         if source.medium == "Memory":
             self._mounter.mount_tmpfs(path, tmpfs_size(spec, source, self._memory_bytes), 0o777)

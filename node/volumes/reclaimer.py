@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from kybern import presence
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.volume_binding import StorageObject, host_path_of
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUMES, VOLUME_IDENTITY
@@ -92,7 +93,7 @@ def remove_directory(trash: Trash, path: Path, recorded: str, claim_uid: str, ke
             return f"another claim has used it last, so it is set aside in {trash.discard(path, Removal.UNKNOWN)}"
     if disk.exists and kept is not None and not tree.is_empty(path):
         trash.discard(path, Removal.DELETED, kept)
-    elif disk.exists or not path.exists():
+    elif disk.exists or not presence.exists(path):
         trash.discard(path, Removal.ERASED)
     if recorded and not disk.exists and not disk.marked and not _is_in_trash(path, recorded):
         return "it does not exist; if its disk is not mounted, the data is still there"

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from kybern import atomic_file
+from kybern import atomic_file, presence
 from kybern.api.helpers.volume_binding import StorageObject, claim_key, host_path_of
 from kybern.api.records.backups import namespace_uids
 from kybern.api.records.replication import FOLDER_SUFFIX
@@ -88,7 +88,7 @@ class Trash:
     def discard(self, path: Path, reason: Removal, claim: Claim | None = None, hold: Hold = Hold.NONE) -> Path | None:
         """Remove a volume's directory and its marks. Returns the entry, if the data is kept. Blocks."""
         if (origin := identity.origin_of(path)) is not None and os.path.lexists(path):
-            if (origin.parent / RECORD).exists():
+            if presence.exists(origin.parent / RECORD):
                 return _put_back(path, origin)
             reason = Removal.UNVERIFIED
         if not reason.keeps_data or not os.path.lexists(path):
@@ -194,7 +194,7 @@ class Trash:
         for entry in undeleted_in(folder):
             is_over = entry.record is not None and (self._clock.now() - entry.record.time).total_seconds() > retention
             # The data can come back only while its directory is unconfirmed.
-            if is_over and identity.is_confirmed(target_of(entry)) and not entry.data.exists():
+            if is_over and identity.is_confirmed(target_of(entry)) and not presence.exists(entry.data):
                 purge(entry.folder)
                 dropped.append(entry.folder)
         return dropped
@@ -228,7 +228,7 @@ def is_copy(entry: Entry) -> bool:
 
 def set_aside(entry: Entry) -> None:
     """Turn deleted data into data that stays until an administrator purges it. Blocks."""
-    if entry.record is not None and entry.data.is_dir() and not (entry.folder / PURGING).exists():
+    if entry.record is not None and presence.is_dir(entry.data) and not presence.exists(entry.folder / PURGING):
         record = msgspec.structs.replace(entry.record, reason=Removal.UNKNOWN)
         atomic_file.write(entry.folder / RECORD, msgspec.json.encode(record))
         _log_kept(Path(record.path), entry.folder, record.reason)
@@ -246,7 +246,7 @@ def set_hold(entry: Path, hold: Hold) -> None:
 
 def hold_of(entry: Entry) -> Hold | None:
     """How an entry is held; None if it is not a deleted claim any more. Blocks."""
-    if not entry.data.is_dir() or not Entry(entry.data, read_record(entry.folder)).is_deleted:
+    if not presence.is_dir(entry.data) or not Entry(entry.data, read_record(entry.folder)).is_deleted:
         return None
     try:
         return Hold.SOFT if (entry.folder / _HOLD).read_bytes() == _SOFT else Hold.FIRM
@@ -256,7 +256,7 @@ def hold_of(entry: Entry) -> Hold | None:
 
 def undelete(entry: Entry, path: Path, new_identity: str) -> None:
     """Rename an entry's data to a transfer's target. Until that is confirmed, `discard` puts it back. Blocks."""
-    if os.path.lexists(path) or (entry.folder / PURGING).exists():
+    if os.path.lexists(path) or presence.exists(entry.folder / PURGING):
         raise OSError(errno.EEXIST, "the directory exists already, or the entry is being purged", str(path))
     atomic_file.write(entry.folder / UNDELETED, os.fsencode(path))
     # The parent's mode keeps the host's users out of the volume.
@@ -293,13 +293,13 @@ def _put_back(path: Path, origin: Path) -> Path:
 def purge(entry: Path) -> None:
     """Delete an entry. It is marked first, so that nobody takes what a crash leaves for the whole data. Blocks."""
     with suppress(FileNotFoundError):
-        if (entry / RECORD).exists():
+        if presence.exists(entry / RECORD):
             # Unlike a new file, this needs no room.
             (entry / RECORD).rename(entry / PURGING)
         else:
             (entry / PURGING).touch()
         atomic_file.sync_directory(entry)
-        for data in [path for path in entry.iterdir() if path.is_dir()]:
+        for data in [path for path in entry.iterdir() if presence.is_dir(path)]:
             tree.remove(data)
         tree.remove(entry)
 

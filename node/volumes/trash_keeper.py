@@ -17,7 +17,7 @@ from pathlib import Path
 
 from typing_extensions import override
 
-from kybern import atomic_file
+from kybern import atomic_file, presence
 from kybern.api.errors import StatusError
 from kybern.api.records.replication import is_replicated
 from kybern.clock import Clock, until_tick
@@ -368,7 +368,9 @@ def _logging_failure(path: Path) -> Iterator[None]:
 def _deleted_in(folder: Path) -> list[tuple[Entry, int, bool, Hold | None]]:
     """Each entry that a user has deleted, with its saved age, whether it has been read, and its hold."""
     deleted = (entry for entry in entries_in(folder) if entry.is_deleted)
-    return [(entry, _saved_age(entry), (entry.folder / _READ).exists(), trash.hold_of(entry)) for entry in deleted]
+    return [
+        (entry, _saved_age(entry), presence.exists(entry.folder / _READ), trash.hold_of(entry)) for entry in deleted
+    ]
 
 
 def _saved_age(entry: Entry) -> int:
@@ -379,5 +381,5 @@ def _saved_age(entry: Entry) -> int:
 
 
 def _save_age(entry: Entry, age: float) -> None:
-    if entry.data.is_dir():
+    if presence.is_dir(entry.data):
         atomic_file.write(entry.folder / _AGE, b"%d" % age)

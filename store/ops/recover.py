@@ -18,6 +18,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Self
 
+from kybern import presence
 from kybern.atomic_file import sync_directory
 from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError
@@ -74,7 +75,7 @@ class Survivor:
             StartupError: when there is no member's data, the member runs, or something of it is damaged.
         """
         try:
-            exists = (config.data_dir / "identity.json").is_file()
+            exists = presence.is_file(config.data_dir / "identity.json")
         except OSError as error:
             raise StartupError(f"cannot use the data directory {config.data_dir}: {error.strerror}") from error
         if not exists:
@@ -220,19 +221,19 @@ class Survivor:
         root = self._directory.path
         old_data = root / f"before-recovery-{now:%Y%m%dT%H%M%SZ}"
         temporary = root / "before-recovery.new"
-        if temporary.exists():
+        if presence.exists(temporary):
             shutil.rmtree(temporary)
-        if old_data.exists():
+        if presence.exists(old_data):
             raise FileExistsError(f"{old_data} already exists")
         temporary.mkdir(mode=0o700)
         for folder in ("log", "snapshot"):
             (temporary / folder).mkdir(mode=0o700)
-            if (root / folder).is_dir():
+            if presence.is_dir(root / folder):
                 for path in sorted((root / folder).iterdir()):
                     _link(path, temporary / folder / path.name)
                 sync_directory(temporary / folder)
         for name in ("identity.json", "vote", "id", "directory_id", "host"):
-            if (root / name).exists():
+            if presence.exists(root / name):
                 _link(root / name, temporary / name)
         sync_directory(temporary)
         temporary.rename(old_data)

@@ -13,7 +13,7 @@ import time
 from concurrent.futures import Future
 from pathlib import Path
 
-from kybern import pki
+from kybern import pki, presence
 from kybern.daemon import StartupError
 from kybern.pb.etcd.maintenance_pb2 import HostState
 
@@ -72,7 +72,7 @@ class HostCheck:
 
     def _check_files(self) -> None:
         """A member goes on writing to files that were deleted, or whose disk was detached, until it restarts."""
-        has_files = (self._data_dir / "identity.json").exists()
+        has_files = presence.exists(self._data_dir / "identity.json")
         if self._had_files and not has_files:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
         self._had_files = has_files

@@ -76,7 +76,7 @@ async def destroy(ending: Options, request: up.Request, connections: Connections
             report(line)
         return
     if fleet.masters:
-        await keys.save(shells[fleet.masters[0].name], desired, request.kubeconfigs, report)
+        await keys.save(shells[fleet.masters[0].name], desired, request.kubeconfigs, report, is_last_chance=True)
     ending.confirm(warning)
     # The id is saved before the first reset, so that a second run knows the cluster even when no master is left.
     inventory.save(request.file, desired := replace(desired, id=cluster_id))

@@ -24,6 +24,16 @@ _ESCAPES = {**dict(zip("abfnrtv", "\a\b\f\n\r\t\v", strict=True)), "$": "$$", '"
 _OPERATOR = re.compile(r":?[-?+]")
 
 
+def value_of(variables: Mapping[str, str], name: str) -> str | None:
+    """Return a variable that the project uses. Raises ComposeError if the shell has given it bytes that are no text."""
+    value = variables.get(name)
+    try:
+        (value or "").encode()
+    except UnicodeEncodeError:
+        raise ComposeError(f"the shell's variable {name} is not UTF-8 text") from None
+    return value
+
+
 class Variables:
     """Values for `$NAME`. Tracks the names that are unset, and the texts that have got a value."""
 
@@ -65,7 +75,7 @@ class Variables:
         return result if position == len(template) else result + template[position:]
 
     def _find(self, name: str, operator: str, word: Callable[[], str], path: str) -> str:
-        value = self.values.get(name)
+        value = value_of(self.values, name)
         is_set = bool(value) if operator.startswith(":") else value is not None
         match operator[-1:]:
             case "-":

@@ -125,7 +125,7 @@ def _check_size(documents: list[Document], name: str) -> None:
 
 
 class _Loader(yaml.SafeLoader):
-    yaml_implicit_resolvers: dict[str, list[tuple[str, re.Pattern[str]]]] = {}
+    yaml_implicit_resolvers: dict[str | None, list[tuple[str, re.Pattern[str]]]] = {}
 
     def __init__(self, stream: bytes) -> None:
         super().__init__(stream)
@@ -182,7 +182,7 @@ def _override(loader: _Loader, node: yaml.Node) -> Override:
         return Override(loader.construct_mapping(node, deep=True))
     if isinstance(node, yaml.SequenceNode):
         return Override(loader.construct_sequence(node, deep=True))
-    tag = loader.resolve(yaml.ScalarNode, node.value, (True, False))  # type: ignore[no-untyped-call]
+    tag = loader.resolve(yaml.ScalarNode, node.value, (True, False))
     return Override(loader.construct_object(yaml.ScalarNode(tag, node.value)))
 
 

@@ -75,7 +75,8 @@ def element(schema: Schema, key: ItemKey) -> str:
         return _value_element(key) if _is_short(key[0]) else _encode_value(key)
     names = schema.list_map_keys
     if len(key) == 1 and _is_short(key[0]):
-        return _key_element(names, key, (type(key[0]),))
+        types: tuple[type, ...] = (type(key[0]),)
+        return _key_element(names, key, types)
     return _key_element(names, key, tuple(map(type, key))) if all(map(_is_short, key)) else _encode_key(names, key)
 
 

@@ -12,7 +12,7 @@ from kybern.document import Document
 
 def rename(document: Document, source: str, target: str) -> Document:
     """Return a manifest whose per-node volumes, guests, `auth-url` and `auth-secret` are the namespace `target`'s."""
-    document = per_node_volumes.rename(document, source, target)
+    document = dict(per_node_volumes.rename(document, source, target))
     if document.get("kind") == "NetworkPolicy":
         return dict(json.loads(json.dumps(document).replace(f'"{REACHES}{source}"', f'"{REACHES}{target}"')))
     annotations = dict(document["metadata"].get("annotations") or {})

@@ -23,7 +23,7 @@ from typing import TypeVar
 
 import msgspec
 
-from kybern import atomic_file
+from kybern import atomic_file, presence
 from kybern.atomic_file import sync_directory
 from kybern.daemon import StartupError, data_dir_error, lock_data_dir
 from kybern.struct import Frozen
@@ -250,14 +250,14 @@ class DataDir:
     def _mark(self, *, restoring: bool) -> None:
         mark = self.path / _RESTORING
         if not restoring:
-            if mark.exists():
+            if presence.exists(mark):
                 raise StartupError(
                     f"restoring the data directory {self.path} from a file was interrupted; restore it again, or "
                     "empty it"
                 )
             return
         require_empty(self.path)
-        if mark.exists():
+        if presence.exists(mark):
             self._clear()
         # An empty file cannot be half written.
         mark.touch(mode=0o600)
@@ -270,7 +270,7 @@ class DataDir:
         for path in self.path.iterdir():
             if path.name in (_RESTORING, *_IGNORED_NAMES):
                 continue
-            if path.is_dir() and not path.is_symlink():
+            if presence.is_dir(path) and not path.is_symlink():
                 shutil.rmtree(path)
             else:
                 path.unlink()
@@ -297,7 +297,7 @@ class DataDir:
 
     def _initialise(self, file: Path, identity: Identity) -> None:
         """Claim an empty directory. The identity comes last: without it nothing in here has been used yet."""
-        if self.log_path.is_dir() and any(self.log_path.iterdir()):
+        if presence.is_dir(self.log_path) and any(self.log_path.iterdir()):
             raise StartupError(f"{file} is missing although {self.log_path} holds a log; {ADVICE}")
         self.log_path.mkdir(mode=0o700, exist_ok=True)
         self.save_vote(Vote())
@@ -312,7 +312,7 @@ def is_joining(path: Path) -> bool:
         StartupError: when the directory cannot be looked into.
     """
     try:
-        return (path / _JOINING).exists()
+        return presence.exists(path / _JOINING)
     except OSError as error:
         raise data_dir_error(path, error) from error
 

@@ -161,8 +161,8 @@ async def test_only_provisioned_host_path_volumes_become_local_ones_and_keep_the
     }
     async with started() as master:
         await master.create_namespaces()
-        for name, annotations in (("by-hand", {}), ("own", {PROVISIONED_BY: PROVISIONER})):
-            volume = {"metadata": {"name": name, "annotations": annotations}, "spec": spec}
+        for name, marks in (("by-hand", {}), ("own", {PROVISIONED_BY: PROVISIONER})):
+            volume = {"metadata": {"name": name, "annotations": marks}, "spec": spec}
             await master.client.create(PERSISTENT_VOLUMES, volume)
         await master.migrate()
         by_hand, own = map(msgspec.json.decode, (await master.client.list(PERSISTENT_VOLUMES)).items)

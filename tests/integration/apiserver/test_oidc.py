@@ -51,7 +51,7 @@ class Issuer:
         key = key or self.keys[kid]
         algorithm = algorithm or ("RS256" if isinstance(key, rsa.RSAPrivateKey) else "ES256")
         all_claims = {"iss": self.url, "aud": "kubernetes", "exp": NOW + timedelta(hours=1), "sub": "7", **claims}
-        return jwt.encode(all_claims, key, algorithm=algorithm, headers={"kid": kid})
+        return jwt.encode(all_claims, jwt.Key.load(key, algorithm), headers={"kid": kid})
 
 
 def _public(key: Any) -> dict[str, Any]:

@@ -65,7 +65,7 @@ async def test_deploys_are_listed_without_values_and_a_rollback_names_one(shop, 
     assert ["succeeded" in row for row in rows] == [True, False, False, False]
     assert f"{commit}-dirty" in rows[1]
     assert "web:1 -> web:2" in rows[1]
-    assert "data.X" in (await typed("history 2")).out
+    assert "env[X]" in (await typed("history 2")).out
     assert "hush" not in str(shop.read(resources.CONFIG_MAPS, deploys.name_for("shop")))
 
 

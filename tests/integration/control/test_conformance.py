@@ -285,7 +285,7 @@ def test_a_token_is_verified_with_the_issuers_published_keys() -> None:
         # The token's times are those of the virtual clock.
         unchecked: Any = {f"verify_{claim}": False for claim in ("exp", "nbf", "iat", "aud")}
         key, algorithms = keys[jwt.get_unverified_header(token)["kid"]], issuer["id_token_signing_alg_values_supported"]
-        claims = jwt.decode(token, key.key, algorithms, options=unchecked, issuer=issuer["issuer"])
+        claims = jwt.decode(token, key, algorithms, options=unchecked, issuer=issuer["issuer"])
         assert claims["sub"] == "system:serviceaccount:default:default"
 
     play(steps)

@@ -23,16 +23,21 @@ async def test_a_removed_ca_ends_open_connections_and_resumed_sessions(
 ) -> None:
     monkeypatch.setattr(trust, "CHECK_INTERVAL", 0.01)
 
-    def as_old_client(context: ssl.SSLContext, address: tuple[str, int]) -> bytes:
+    def is_refused(context: ssl.SSLContext, address: tuple[str, int]) -> bool:
         context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_2
         with context.wrap_socket(socket.create_connection(address, 30)) as first:
             session = first.session
             atomic_file.write(tmp_path / "ca.crt", pki.new_ca("new", pki.utc_now()).cert_pem)
             assert first.recv(1) == b""
-        with context.wrap_socket(socket.create_connection(address, 30), session=session) as second:
+        try:
+            second = context.wrap_socket(socket.create_connection(address, 30), session=session)
+        except ssl.SSLEOFError:
+            # With OpenSSL 3.6, the handshake already fails.
+            return True
+        with second:
             second.sendall(b"GET /healthz HTTP/1.1\r\nHost: n1\r\n\r\n")
-            return second.recv(12)
+            return second.recv(12) == b"HTTP/1.1 401"
 
     async with serve(FakeRuntime(SystemClock()), tmp_path) as agent:
         context = client_context(agent.files(pki.Identity("admin", (pki.GROUP_ADMINS,)), "admin"))
-        assert await asyncio.to_thread(as_old_client, context, split(agent.address)) == b"HTTP/1.1 401"
+        assert await asyncio.to_thread(is_refused, context, split(agent.address))

@@ -129,7 +129,7 @@ def verify_token(audience: str) -> None:
     provider = fetch(f"{issuer}/.well-known/openid-configuration")
     key = jwt.PyJWKSet.from_dict(fetch(provider["jwks_uri"]))[jwt.get_unverified_header(token)["kid"]]
     algorithms = provider["id_token_signing_alg_values_supported"]
-    print(jwt.decode(token, key.key, algorithms, audience=audience, issuer=provider["issuer"])["sub"])
+    print(jwt.decode(token, key, algorithms, audience=audience, issuer=provider["issuer"])["sub"])
 
 
 def webhook() -> None:

@@ -25,6 +25,7 @@ from tests.lab.machines.asking import (
 )
 from tests.lab.machines.hosts import CHECKOUT, Host, Site, wait_for
 from tests.lab.visitors import CLUSTER_DNS, PROGRAM, visited
+from tests.manual import typed
 
 pytestmark = [pytest.mark.lab, pytest.mark.history, pytest.mark.timeout(1800)]
 
@@ -92,6 +93,7 @@ def start_site(master: Host, node: Host) -> list[str]:
 
 def assert_next_upgrade_and_promotion_fail_no_request(master: Host, node: Host, visitor: list[str]) -> None:
     """Both restart the node's agent, which by then is one that hands its sockets over."""
+    master(typed("sudo kybern store snapshot save before.snapshot"))
     with visited("the next upgrade", visitor) as upgrade:
         for host in (master, node):
             (host.root / CHECKOUT / "node/agent/added_next.py").touch()

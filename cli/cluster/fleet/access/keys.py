@@ -18,12 +18,19 @@ from kybern.api.records.backups.volume_backups import PASSWORD_SECRET
 from kybern.api.types import Secret
 from kybern.backups.errors import BackupError
 from kybern.backups.keys import SYSTEM, password_of
+from kybern.errors import UserError
 
 _SECRETS = f"/api/v1/namespaces/{SYSTEM}/secrets"
 
 
-async def save(master: Shell, inventory: Inventory, kubeconfigs: Sequence[Path], report: Report) -> None:
-    """Save the encryption keys and the backups' password. A failure is a warning, and the next run tries again."""
+async def save(
+    master: Shell, inventory: Inventory, kubeconfigs: Sequence[Path], report: Report, *, is_last_chance: bool = False
+) -> None:
+    """Save the encryption keys and the backups' password. A failure is a warning, and the next run tries again.
+
+    Raises:
+        UserError: when there is no next run, and this computer cannot store the password of existing backups.
+    """
     try:
         if await calling.has_keys(master):
             keys = await calling.ask(master, "keys", Keys, masters.own_context(master, inventory))
@@ -32,7 +39,11 @@ async def save(master: Shell, inventory: Inventory, kubeconfigs: Sequence[Path],
     except (HostError, BackupError) as error:
         report(warning(f"the keys that a restore needs are not saved; `kybern cluster up` tries again. {error}"))
         return
-    saved_keys.save(kubeconfigs, keys, report)
+    if not saved_keys.save(kubeconfigs, keys, report) and is_last_chance and keys.password:
+        raise UserError(
+            "the backups' password cannot be saved, and would be lost with the cluster; nothing was changed",
+            "make that folder writable, or free some space for it",
+        )
 
 
 async def _password_only(master: Shell, inventory: Inventory) -> Keys:

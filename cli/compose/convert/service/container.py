@@ -28,7 +28,7 @@ from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.errors import ComposeError
 from cli.compose.load import extension, shell_words
 from cli.compose.load.fields import Fields, describe_value, quantity, text_of
-from cli.compose.load.interpolation import env_file
+from cli.compose.load.interpolation import env_file, value_of
 from kybern import linux
 from kybern.api.helpers import sysctls
 from kybern.api.records.compose.like_docker import HealthOptions
@@ -141,7 +141,7 @@ def _environment(pod: PodBuilder) -> None:
             pod.note("env_file", f"{path} does not exist, so its variables are missing")
             absent_files.append(str(path))
     values |= own
-    filled = {n: outer.get(n) if v is None else v for n, v in values.items()}
+    filled = {n: value_of(outer, n) if v is None else v for n, v in values.items()}
     lost_variables.check(pod, filled, absent_files)
     pod.unset_variables = [name for name, value in filled.items() if not value and lost_variables.is_credential(name)]
     for name, value in filled.items():

@@ -463,7 +463,7 @@ class Hosts:
         monkeypatch.setattr(datadir, "replace_durably", _replace(datadir.replace_durably))
         for name in ("fsync", "fdatasync"):
             monkeypatch.setattr(os, name, lambda _: None)
-        monkeypatch.setattr(os, "RWF_DSYNC", 0)
+        monkeypatch.setattr(os, "RWF_DSYNC", 0, raising=False)
         monkeypatch.setattr(secrets, "randbits", rng.getrandbits)
         monkeypatch.setattr(failpoints, "hit", self.hit)
         monkeypatch.setattr(failpoints, "armed", lambda: bool((process := _PROCESS.get()) and process.dies_at))

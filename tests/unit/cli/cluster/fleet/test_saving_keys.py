@@ -12,6 +12,7 @@ from cli.cluster.fleet.connection.shell import Shell
 from cli.cluster.fleet.planning.inventory import Inventory
 from cli.shared import saved_keys
 from kybern.backups.keys import Password, secret_of
+from kybern.errors import UserError
 
 SECRETS = "/api/v1/namespaces/kube-system/secrets"
 
@@ -49,3 +50,11 @@ async def test_a_password_that_cannot_be_read_is_not_taken_for_none(answer: Asyn
     answer.return_value = json.dumps({"items": {}, "errors": {SECRETS: "the store does not answer"}})
     (said,) = await save(tmp_path)
     assert "are not saved" in said
+
+
+async def test_the_last_copy_of_a_password_is_not_given_up(answer: AsyncMock, tmp_path: Path) -> None:
+    answer.return_value = json.dumps({"items": {SECRETS: [secret_of(Password("made-up"))]}})
+    (tmp_path / saved_keys.FOLDER).touch()
+    assert "are not saved" in (await save(tmp_path))[0]
+    with pytest.raises(UserError, match="would be lost with the cluster"):
+        await keys.save(Shell("m1"), Inventory(id="a" * 32), [tmp_path / "config"], print, is_last_chance=True)

@@ -9,7 +9,7 @@ import pytest
 from tests.lab.machines import earlier, packages, sites
 from tests.lab.machines.asking import containers
 from tests.lab.machines.hosts import ROOT
-from tests.lab.machines.laptop import USER, Laptop
+from tests.lab.machines.laptop import HOME, USER, Laptop
 from tests.lab.machines.released_laptop import cluster_of
 from tests.lab.machines.team import shown
 from tests.manual import session
@@ -49,7 +49,7 @@ def test_a_larger_jump_changes_nothing_and_its_way_keeps_all_rows(tmp_path_facto
         assert m1("kybern --version") == n1("kybern --version") == released
         in_manual = session("docs/upgrade.md", "From an older release")
         assert [command.strip() for command in commands] == [
-            command.replace("/home/ada/kybern", f"/home/{USER}") for command in in_manual
+            command.replace("/home/ada/kybern", HOME) for command in in_manual
         ]
         for command in commands:
             shown(laptop, command.strip())

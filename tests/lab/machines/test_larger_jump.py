@@ -51,6 +51,10 @@ def test_a_larger_jump_changes_nothing_and_its_way_keeps_all_rows(tmp_path_facto
         assert [command.strip() for command in commands] == [
             command.replace("/home/ada/kybern", HOME) for command in in_manual
         ]
+        # The last release asks for older libraries than those of the tests, and there is no index to get them from.
+        laptop("echo 'no-deps = yes' >>.config/pip/pip.conf")
+        for host in (m1, n1):
+            host("echo 'no-deps = yes' >>/opt/kybern/pip.conf")
         for command in commands:
             shown(laptop, command.strip())
 

@@ -48,5 +48,6 @@ def _repository() -> str:
         origin = json.loads(metadata.distribution("kybern").read_text("direct_url.json") or "")
         url: str = origin["url"]
         if "vcs_info" in origin or Path(unquote(urlsplit(url).path), ".git").exists():
-            return url
-    return "file:///PATH/OF/A/CLONE"
+            # The pipx of Debian 12 refuses a URL without a host.
+            return url.replace("file:///", "file://localhost/", 1)
+    return "file://localhost/PATH/OF/A/CLONE"

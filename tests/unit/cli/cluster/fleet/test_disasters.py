@@ -120,7 +120,7 @@ async def test_an_ending_names_the_data_that_the_api_does_not_know(site, tmp_pat
 
 async def test_an_ending_first_saves_the_password_of_the_backups(site, monkeypatch):
     changes_before = []
-    monkeypatch.setattr(keys, "save", AsyncMock(side_effect=lambda *_: changes_before.append(len(site.changes))))
+    monkeypatch.setattr(keys, "save", AsyncMock(side_effect=lambda *_, **__: changes_before.append(len(site.changes))))
     await destroy_command.destroy(destroy_command.Options(site.warning.extend), *site.arguments(m1=ours(1)))
     assert (changes_before, len(site.changes)) == ([0], 1)
 

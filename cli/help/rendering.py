@@ -71,9 +71,6 @@ def description(parameter: Any) -> str:
 
 
 def _choices(parameter: Any) -> Iterable[object]:
-    if not hasattr(parameter, "type_descriptor"):
-        # Older versions of typer use click's types.
-        return getattr(parameter.type, "choices", ())
     annotation = parameter.type_descriptor.annotation
     return get_args(annotation) if get_origin(annotation) is Literal else ()
 

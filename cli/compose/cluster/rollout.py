@@ -1,6 +1,6 @@
-"""Waits until the new pods of a project's workloads are healthy, and reports why if they are not.
+"""Waits until the new pods of a project's workloads have started or are healthy, and reports why if they are not.
 
-The operations of a plan use `Rollout` for `depends_on` and for `--wait`. It watches the workloads, and every few
+The operations of a plan use `Rollout` for `depends_on` and at their end. It watches the workloads, and every few
 seconds asks the master why those that are not ready are stuck. The answer is that of `kybern why`, and its *finding*
 names the cause. A hopeless cause, such as a missing image, ends the wait before its timeout.
 """
@@ -8,6 +8,7 @@ names the cause. A hopeless cause, such as a missing image, ends the wait before
 from __future__ import annotations
 
 import asyncio
+import math
 import shlex
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -17,6 +18,7 @@ from itertools import chain
 import msgspec
 
 from cli.compose import naming
+from cli.compose.cluster import newest
 from cli.compose.cluster.objects import ObjectName, ProjectClient, format_name, name_of
 from cli.compose.ownership import Document
 from cli.shared import waiting, writers
@@ -43,9 +45,10 @@ _PATIENCE: Mapping[str, float] = {
     reasons.CRASHES: 90.0,
     reasons.OUT_OF_MEMORY: 90.0,
 }
-# A failing health check may still pass, so it does not end a wait. The user is told of it after `_QUIET_WAIT` seconds.
-_UNHEALTHY = (reasons.READINESS_PROBE_FAILS, reasons.STARTUP_PROBE_FAILS)
+# Any other cause may still pass, so it does not end a wait. The user is told of it after this many seconds.
 _QUIET_WAIT = 15.0
+# Returns what a workload lacks, or "", given all objects that a wait watches.
+_Problem = Callable[[Document, Sequence[Document]], str]
 
 
 class RolloutError(UserError):
@@ -80,10 +83,6 @@ def _conditions(workload: Document) -> set[str]:
     return {each["type"] for each in workload.get("status", {}).get("conditions", ()) if each["status"] == "True"}
 
 
-def _is_observed(workload: Document) -> bool:
-    return bool(workload.get("status", {}).get("observedGeneration", 0) >= workload["metadata"].get("generation", 0))
-
-
 def pending(workload: Document, *, to_complete: bool = False) -> str:
     """Return why a workload is not ready, or "" once all of its pods are new and healthy. Pure.
 
@@ -97,7 +96,7 @@ def pending(workload: Document, *, to_complete: bool = False) -> str:
         return "" if is_fine else "has not completed"
     if has_failed(workload):
         return "has exited"
-    if not _is_observed(workload):
+    if not newest.is_observed(workload):
         return "is not known to the cluster's controllers"
     wanted, keys = workload["spec"].get("replicas", 1), ("replicas", "updatedReplicas", "readyReplicas")
     if workload["kind"] == "DaemonSet":
@@ -135,10 +134,8 @@ async def _explain_alike(client: ProjectClient, names: Sequence[ObjectName]) -> 
     return await asyncio.gather(*(explain(client, name) for name in names))
 
 
-def _reason_in(explanation: Explanation | None) -> str:
-    if explanation is None or explanation.state is not State.BROKEN or explanation.finding is None:
-        return ""
-    return explanation.finding.reason
+def _cause_in(explanation: Explanation | None) -> Finding | None:
+    return explanation.finding if explanation is not None and explanation.state is State.BROKEN else None
 
 
 class Rollout:
@@ -158,15 +155,34 @@ class Rollout:
 
     async def wait(self, names: Sequence[ObjectName], *, to_complete: bool = False, steady_for: float = 0) -> None:
         """Return once all of these workloads have been ready for `steady_for` seconds."""
+
+        def problem(workload: Document, _: Sequence[Document]) -> str:
+            return pending(workload, to_complete=to_complete)
+
+        await self._wait(names, {kind for kind, _ in names}, problem, steady_for)
+
+    async def wait_until_started(self, names: Sequence[ObjectName]) -> None:
+        """Return once the newest release of each workload has started. As under Docker, it may have failed since."""
+
+        def problem(workload: Document, documents: Sequence[Document]) -> str:
+            return "" if newest.has_started(workload, documents) else "has not started"
+
+        kinds = {each for kind, _ in names for each in (kind, newest.REVISIONS.get(kind, "Pod"), "Pod")}
+        await self._wait(names, kinds, problem)
+
+    async def _wait(
+        self, names: Sequence[ObjectName], kinds: Collection[str], problem_of: _Problem, steady_for: float = 0
+    ) -> None:
         now = asyncio.get_running_loop().time
         began = explained = now()
         first_seen: dict[tuple[ObjectName, str], float] = {}
         told = set[ObjectName]()
-        watched = [self._client.watching_all(kind) for kind in sorted({kind for kind, _ in names})]
+        watched = [self._client.watching_all(kind) for kind in sorted(kinds)]
+        look = partial(self._problems, names, watched, problem_of)
 
-        async def is_healthy() -> bool:
+        async def is_over() -> bool:
             nonlocal explained
-            if not (problems := await self._problems(names, watched, to_complete=to_complete)):
+            if not (problems := await look()):
                 return True
             self._show(f"waiting for {', '.join(name for _, name in problems)}")
             await require_time(problems)
@@ -174,15 +190,14 @@ class Rollout:
                 explained = now()
                 explanations = await explain_all(self._client, problems)
                 for name, problem in problems.items():
-                    reason = _reason_in(explanations[name])
-                    if reason in _UNHEALTHY and now() - began > _QUIET_WAIT and name not in told:
-                        told.add(name)
-                        self._warn(
-                            f"{name[1]} fails its health check. This waits up to {self._timeout:g} s for it; "
-                            "`kybern compose ps` shows the check's output"
-                        )
-                    if reason in _PATIENCE and now() - first_seen.setdefault((name, reason), now()) > _PATIENCE[reason]:
+                    if (finding := _cause_in(explanations[name])) is None:
+                        continue
+                    lasted = now() - first_seen.setdefault((name, finding.reason), now())
+                    if lasted > _PATIENCE.get(finding.reason, math.inf):
                         raise await self._error(name, problem)
+                    if now() - began > _QUIET_WAIT and name not in told:
+                        told.add(name)
+                        self._warn(f"{name[1]} {problem}, and this waits up to {self._timeout:g} s. {finding.cause}")
             return False
 
         async def require_time(problems: Mapping[ObjectName, str]) -> None:
@@ -190,25 +205,27 @@ class Rollout:
                 name, problem = next(iter(problems.items()))
                 raise await self._error(name, f"{problem} after {self._timeout:g} s")
 
-        look = partial(self._problems, names, watched, to_complete=to_complete)
         while True:
-            await waiting.until(is_healthy, *watched, every=1)
+            await waiting.until(is_over, *watched, every=1)
             if not steady_for or not (relapse := await waiting.until(look, *watched, timeout=steady_for)):
                 return
             await require_time(relapse)
 
     async def _problems(
-        self, names: Sequence[ObjectName], watched: Sequence[waiting.Watched], *, to_complete: bool
+        self, names: Sequence[ObjectName], watched: Sequence[waiting.Watched], problem_of: _Problem
     ) -> dict[ObjectName, str]:
-        """Return why each workload is not ready. Raise RolloutError if one has failed or was deleted."""
-        lists = await asyncio.gather(*(each.documents() for each in watched))
-        workloads = {name_of(each): each for each in chain(*lists)}
+        """Return what each workload still lacks. Raise RolloutError if one was deleted, or has failed and lacks it."""
+        documents = list(chain(*await asyncio.gather(*(each.documents() for each in watched))))
+        by_name = {name_of(each): each for each in documents}
+        problems = {}
         for name in names:
-            if name not in workloads or has_failed(workloads[name]):
-                raise await self._error(
-                    name, pending(workloads[name]) if name in workloads else "was deleted during the apply"
-                )
-        return {name: text for name in names if (text := pending(workloads[name], to_complete=to_complete))}
+            if name not in by_name:
+                raise await self._error(name, "was deleted during the apply")
+            if problem := problem_of(by_name[name], documents):
+                if has_failed(by_name[name]):
+                    raise await self._error(name, problem)
+                problems[name] = problem
+        return problems
 
     async def _error(self, name: ObjectName, problem: str) -> RolloutError:
         explanation = await explain(self._client, name)
@@ -225,7 +242,9 @@ class Rollout:
         Its controller waits for such a pod to become ready before it replaces any, so the corrected version would never
         start.
         """
-        workload = await self._until(name, lambda each: each is None or _is_observed(each), "is not being updated")
+        workload = await self._until(
+            name, lambda each: each is None or newest.is_observed(each), "is not being updated"
+        )
         if workload is None:
             return
         for pod in (msgspec.convert(document, Pod) for document in await self._client.labelled("Pod")):

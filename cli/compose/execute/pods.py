@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Literal
 
@@ -176,15 +177,41 @@ class AwaitHealthy(Operation):
 
     async def run(self, context: Context) -> None:
         steady_for = STEADY_SECONDS if self.is_steady else 0
-        try:
+        with _stopping_before(self.before):
             await context.rollout.wait(self.names, to_complete=self.to_complete, steady_for=steady_for)
-        except RolloutError as error:
-            if not self.before:
-                raise
-            message = f"{error}, so the apply stops before {self.before}"
-            raise RolloutError(message, error.finding, error.hint, error.service) from None
         if not self.before:
             context.output.line(f"{context.client.project} is up")
+
+
+@dataclass(frozen=True)
+class AwaitStarted(Operation):
+    """Waits until new containers run: before the service `before` is started, or else at the end of a plan."""
+
+    names: Sequence[ObjectName]
+    before: str = ""
+    effect = Effect.WAIT
+
+    def describe(self) -> str:
+        return f"{_listed(self.names)} would have to start"
+
+    def is_preemptible(self) -> bool:
+        return not self.before
+
+    async def run(self, context: Context) -> None:
+        with _stopping_before(self.before):
+            await context.rollout.wait_until_started(self.names)
+
+
+@contextmanager
+def _stopping_before(service: str) -> Iterator[None]:
+    """Say in a wait's error which service is therefore not applied, if there is one."""
+    try:
+        yield
+    except RolloutError as error:
+        if not service:
+            raise
+        message = f"{error}, so the apply stops before {service}"
+        raise RolloutError(message, error.finding, error.hint, error.service) from None
 
 
 @dataclass(frozen=True)

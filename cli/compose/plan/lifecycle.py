@@ -22,12 +22,13 @@ from cli.compose.cluster.objects import (
 )
 from cli.compose.cluster.rollout import pending
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import COMPLETED, HEALTHY
+from cli.compose.convert.conversion import COMPLETED, HEALTHY, STARTED
 from cli.compose.draft.same_service import is_legacy
 from cli.compose.execute.base import Operation, Plan, Tell
 from cli.compose.execute.objects import Apply, AwaitGone, Delete, Mark
 from cli.compose.execute.pods import (
     AwaitHealthy,
+    AwaitStarted,
     AwaitStopped,
     EndOneOffs,
     ReplaceFinishedPods,
@@ -109,7 +110,10 @@ def stop_in_order(cause: str, state: State, names: Collection[ObjectName], grace
 def await_dependencies(
     name: ObjectName, after: Mapping[str, str], by_service: Mapping[str, ObjectName]
 ) -> Iterator[Operation]:
-    """Yield the waits for a workload's dependencies that are in `by_service`. `service_started` needs no wait."""
+    """Yield the waits for a workload's dependencies that are in `by_service`."""
+    # The order matters even without a health check: the first container that mounts an empty volume fills it.
+    if awaited := [each for service, each in by_service.items() if after.get(service) == STARTED and each != name]:
+        yield AwaitStarted(f"{name[1]} depends on that", awaited, name[1])
     for condition in (HEALTHY, COMPLETED):
         if awaited := [workload for service, workload in by_service.items() if after.get(service) == condition]:
             yield AwaitHealthy(f"{name[1]} depends on that", awaited, name[1], to_complete=condition == COMPLETED)

@@ -24,10 +24,10 @@ from cli.compose.cluster.objects import (
 )
 from cli.compose.cluster.rollout import pending
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import COMPLETED, HEALTHY
+from cli.compose.convert.conversion import COMPLETED, HEALTHY, STARTED
 from cli.compose.execute.base import Operation, Tell
 from cli.compose.execute.objects import Apply, AwaitGone, CopyPolicy, Delete, Mark
-from cli.compose.execute.pods import AwaitHealthy, ReleaseStuckPods, Start
+from cli.compose.execute.pods import AwaitHealthy, AwaitStarted, ReleaseStuckPods, Start
 from cli.compose.execute.ports import AwaitProxies
 from cli.compose.images import cluster_images
 from cli.compose.observe import added_by_hand
@@ -134,6 +134,13 @@ def last_wait(goal: Goal, demands: Demands, *, may_go_back: bool = False) -> Awa
     return AwaitHealthy(cause, names, is_steady=starts_pods, keeps_lock=may_go_back)
 
 
+def await_start(goal: Goal, demands: Demands) -> Iterator[Operation]:
+    """Yield the final wait of a command that does not wait for health, if any of its services may not run yet."""
+    started = (name_of(each) for each in goal.scope.covered(goal.converted) if goal.scope.starts(each))
+    if names := [name for name in started if not _stays(name, goal, demands) or pending(goal.state.owned[name])]:
+        yield AwaitStarted("", names)
+
+
 def remove_unused_copies(seen: Observed, needed: Collection[ObjectName]) -> Iterator[Operation]:
     """Yield the deletions of the copies of mounted files that no pod uses, except those that are `needed`."""
     for name in sorted(set(seen.unused_copies).difference(needed)):
@@ -175,7 +182,7 @@ def _workloads(goal: Goal, demands: Demands, previous: Entry) -> Iterator[Operat
     met = {
         (service, condition)
         for service, name in by_service.items()
-        for condition in (HEALTHY, COMPLETED)
+        for condition in (STARTED, HEALTHY, COMPLETED)
         if _stays(name, goal, demands) and not pending(goal.state.owned[name], to_complete=condition == COMPLETED)
     }
     # The conditions of the plan's most recent wait.

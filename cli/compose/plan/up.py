@@ -11,6 +11,7 @@ the deploy. The plan then has these parts:
 4. Create, change and delete the objects (`objects.py`).
 5. Wait until the services are healthy, if the user asks for that or a failure would be rolled back.
 6. Mark the revision as successful, and delete the copies of mounted files that nothing needs.
+7. Without step 5, wait until the new containers run, as Docker does.
 
 An *idle* service gets its Secrets and claims but no workload, as the service of a `run` does.
 docs/design/compose-plans.md says what a kill after each step leaves.
@@ -44,7 +45,7 @@ from cli.compose.ownership import Document
 from cli.compose.plan import rename_or_copy, rollback_point, untouched
 from cli.compose.plan.data_at_risk import find_new_images, updated_services
 from cli.compose.plan.guards.demands import Demands, check_goal
-from cli.compose.plan.objects import change_objects, last_wait, remove_unused_copies
+from cli.compose.plan.objects import await_start, change_objects, last_wait, remove_unused_copies
 from cli.compose.plan.sequence import Operations
 from cli.compose.releases import state_machine
 from cli.compose.releases.state_machine import Begun, Succeeded
@@ -115,6 +116,8 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     if is_recorded:
         operations.note("for --rollback", *(() if is_failed else [Succeeded()]))
         operations.add(*remove_unused_copies(seen, {*revision.needs, *operations.history.needs}))
+    if not waits:
+        operations.add(*await_start(goal, demands))
     revision_number = operations.history.current.number if is_recorded else 0
     return Plan(operations.all, demands.notes, revision_number, image_changes(state, revision), is_verified=waits)
 

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 import msgspec
 
 from cli.compose import naming
+from cli.compose.cluster import newest
 from cli.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of
 from cli.compose.ownership import Document
 from cli.shared.writers import is_stopped
@@ -66,6 +67,20 @@ async def containers(client: ProjectClient) -> list[Container]:
     A stopped service counts as one container that has exited.
     """
     return containers_in(await client.labelled("Pod", *WORKLOADS))
+
+
+async def outdated_pods(client: ProjectClient) -> set[str]:
+    """Return the names of the pods that an update is to replace. Raises StatusError."""
+    return newest.outdated_pods(await client.labelled("Pod", *WORKLOADS, *newest.REVISIONS.values()))
+
+
+async def newest_containers(client: ProjectClient, service: str) -> list[Container]:
+    """Return the containers of a service's newest release. Raises StatusError."""
+    found = containers_in(await client.labelled("Pod"))
+    own = [each for each in found if each.service == naming.label(service) and not each.one_off]
+    # `up` returns only when the new release has a pod, so a single pod is that one, and no further request is needed.
+    outdated = await outdated_pods(client) if len(own) > 1 else ()
+    return [each for each in own if each.name not in outdated]
 
 
 def containers_in(documents: Sequence[Document], now: datetime | None = None) -> list[Container]:

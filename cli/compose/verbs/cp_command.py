@@ -23,7 +23,7 @@ from cli.compose.notes import Output
 from cli.compose.ownership import Document
 from cli.compose.plan.guards import moved_out
 from cli.compose.verbs import archives, run_command
-from cli.compose.verbs.containers import Container, containers, containers_in, replicas
+from cli.compose.verbs.containers import Container, containers_in, newest_containers, replicas
 from cli.compose.verbs.exec_command import captured
 from cli.shared import writers
 from cli.shared.pod_streams import PodStream
@@ -85,7 +85,7 @@ async def transfer(
     if asked.to_service and asked.local != "-" and archives.kind_of(asked.local, follow=asked.follow_link) == "absent":
         raise UserError(f"{asked.local} does not exist")
     async with contextlib.AsyncExitStack() as stack:
-        found = await containers(client)
+        found = await newest_containers(client, asked.service)
         if not (targets := replicas(found, asked.service, asked.index if replicas(found, asked.service) else 0)):
             targets = [await stack.enter_async_context(_temporary_container(client, asked, prepare, output))]
         spool = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it

@@ -20,7 +20,7 @@ from cli.compose import naming
 from cli.compose.cluster.objects import RESOURCES, ProjectClient
 from cli.compose.mounted import Kind, locations_of
 from cli.compose.ownership import Document
-from cli.compose.verbs.containers import Container, containers, containers_in, replicas
+from cli.compose.verbs.containers import Container, containers, newest_containers, outdated_pods, replicas
 from kybern.api.errors import StatusError
 from kybern.client import remote_command
 from kybern.client.interface import PatchType
@@ -115,13 +115,13 @@ def switches(account: Account) -> list[list[str]]:
 
 
 async def chosen(client: ProjectClient, service: str, index: int) -> Container:
-    """Return a service's running container with this `index`, or its first. Wait briefly for one that is starting.
+    """Return the newest release's running container with this `index`, or its first. Wait briefly for one that starts.
 
     Raises:
         UserError: when there is none.
         StatusError: the API refuses, or cannot be reached.
     """
-    found = containers_in(await client.labelled("Pod"))
+    found = await newest_containers(client, service)
     if len(replicas(found, service)) < max(index, 1):
         found = await _await_start(client, service, index)
     if not (found := replicas(found, service, index)):
@@ -131,17 +131,18 @@ async def chosen(client: ProjectClient, service: str, index: int) -> Container:
 
 
 async def _await_start(client: ProjectClient, service: str, index: int) -> list[Container]:
-    """Wait until the service's containers have started, and return all containers of the project.
+    """Wait until the service's containers have started, and return all of the project's but the outdated ones.
 
-    Docker's `up -d` returns once they run, and ours earlier. A script that calls `exec` right afterwards must still
-    work.
+    Docker's `start` and `restart` return once they run, and ours earlier. A script that calls `exec` right afterwards
+    must still work.
     """
     from cli.shared import waiting  # noqa: PLC0415 - slow, and most containers run already
 
     found: list[Container] = []
+    outdated = await outdated_pods(client)
 
     async def is_settled() -> bool:
-        found[:] = await containers(client)
+        found[:] = [each for each in await containers(client) if each.name not in outdated]
         own = [each for each in found if each.service == naming.label(service) and not each.one_off]
         return len(replicas(found, service)) >= max(index, 1) or all(each.state != "created" for each in own)
 

@@ -9,7 +9,7 @@ from cli.compose import naming
 from cli.compose.cluster.objects import RESOURCES, WORKLOADS, ProjectClient, name_of
 from cli.compose.notes import Output
 from cli.compose.verbs.attached import TERMINATED
-from cli.compose.verbs.containers import Container, containers
+from cli.compose.verbs.containers import Container, containers, outdated_pods
 from cli.compose.verbs.scope import Scope
 from cli.shared import waiting
 from cli.shared.reporting import warning
@@ -88,8 +88,10 @@ async def wait_for_exits(client: ProjectClient, scope: Scope, output: Output) ->
     }
     tasks = (services & run_once) - servers
 
+    outdated = await outdated_pods(client)
+
     async def look() -> bool:
-        found = await containers(client)
+        found = [each for each in await containers(client) if each.name not in outdated]
         for each in found:
             may_finish = (
                 each.annotations.get(finished_pods.RESTART) == finished_pods.ON_FAILURE and each.name != each.service

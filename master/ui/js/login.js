@@ -40,7 +40,7 @@ async function enter() {
 async function findNamespaces() {
   const mayList = (plural) => allowed("list", { group: "", plural });
   const seesAll = (await mayList("namespaces")) || (await mayList("pods"));
-  // A master of an earlier version lacks the route. The user then types the namespace.
+  // If the request fails, the user types the namespace.
   ownNamespaces.value = seesAll ? [] : await call("/kybern/v1/summaries/namespaces").then(({ items }) => items, () => []);
   setHome(ownNamespaces.value[0] ?? "");
 }

@@ -42,11 +42,6 @@
   kybern: It is not set. The apply says so.
   line: 'sees\.domainname: "" !='
 
-- subject: '`condition: service_started`'
-  compose: The dependency's container starts first.
-  kybern: The dependency is applied first, and its name resolves. Its container may start later.
-  line: 'waited\.service_started: false != true'
-
 - subject: Files outside of volumes
   compose: They outlive a crash, until the container is recreated.
   kybern: Every start begins with the image's files.

@@ -208,6 +208,8 @@ async def test_a_move_keeps_the_image_of_dockers_container(shop: Shop, monkeypat
     monkeypatch.setattr(local_docker, "containers", lambda: [container])
     monkeypatch.setattr(local_docker, "repository_digests", lambda name: [f"a@{ONE if name == 'id' else TWO}"])
     monkeypatch.setattr("cli.compose.execute.claim_import.fill", fill)
+    # This `fill` creates no claim, so the pod cannot start.
+    monkeypatch.setattr("cli.compose.plan.up.await_start", lambda *_: ())
     (shop.folder / "data").mkdir()
     (shop.folder / "data" / "rows").write_text("1")
     await shop.apply("volumes: ['./data:/data']")

@@ -108,6 +108,7 @@ def test_an_update_and_its_repetition(shop):
         "volume x would be backed up (another image for web)",
         "the backups would be recorded (for --rollback)",
         "this apply would be recorded (for --rollback)",
+        "db would have to start (web depends on that)",
         "deployment/web would be changed (it differs)",
         "the project's mounts and images would be recorded (the services have them now)",
         "db, web would have to be healthy (a failure would be undone)",
@@ -148,7 +149,7 @@ def test_services_that_swap_volumes_are_removed_first(shop):
 def test_an_image_that_has_run_may_have_migrated_what_it_depends_on(shop, images, restarts, touched):
     shop.up(db=DB, web=WEB)
     for version in images:
-        shop.store(shop.plan({"db": DB, "web": WEB | {"image": f"web:{version}"}}).operations[:-1])
+        shop.store(shop.plan({"db": DB, "web": WEB | {"image": f"web:{version}"}}, wait=True).operations[:-1])
     status = {"containerStatuses": [{"name": "web", "restartCount": restarts}]}
     pod = msgspec.convert(shop.owned["Deployment", "web"]["spec"]["template"] | {"status": status}, Pod)
     assert failure.touched_data(shop.goal, shop.state, [pod]) == touched

@@ -1,0 +1,61 @@
+"""Containers start in the order of `depends_on`, and those of the newest release run when `up -d` returns."""
+
+import pytest
+
+from cli.compose.cluster import rollout
+from cli.compose.verbs import exec_command
+from cli.compose.verbs.containers import containers, newest_containers
+from cli.compose.verbs.up import ApplyOptions
+from kybern.api.resources import DEPLOYMENTS
+from kybern.errors import UserError
+from tests.integration.control.compose_shop import open_shop
+
+KINDS = {
+    "Deployment": "restart: always, expose: [80]",
+    "StatefulSet": "restart: always, volumes: [/data]",
+    "DaemonSet": "restart: always, deploy: {mode: global}",
+    "Job": "restart: 'no'",
+}
+NEVER = {"reason": "ErrImageNeverPull", "message": "no such image"}
+
+
+@pytest.fixture
+async def shop(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as opened:
+        yield opened
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_the_newest_release_runs_when_up_returns(shop, kind):
+    for release in "12":
+        await shop.apply(f"{KINDS[kind]}, command: ['{release}']")
+        found = await newest_containers(shop.client, "db")
+        assert [(each.state, each.spec["args"]) for each in found] == [("running", [release])]
+    assert await shop.client.find((kind, "db"))
+
+
+async def test_a_service_is_not_applied_before_its_dependency_has_started(shop):
+    shop.world.agents.waits["a"] = NEVER
+    with pytest.raises(UserError, match=r"db has not started.*stops before web"):
+        await shop.apply("", "  web: {image: b, depends_on: [db]}", ApplyOptions(timeout=2))
+    assert not shop.has(DEPLOYMENTS, "web")
+
+
+async def test_exec_does_not_take_the_old_release_for_one_that_cannot_start(shop, monkeypatch):
+    monkeypatch.setattr(exec_command, "_START_TIMEOUT", 0.1)
+    await shop.apply("", "  web: {image: old, expose: [80], restart: always}")
+    shop.world.agents.waits["new"] = NEVER
+    with pytest.raises(UserError, match="web has not started"):
+        await shop.apply("", "  web: {image: new, expose: [80], restart: always}", ApplyOptions(timeout=2))
+    assert ("old", "running") in [(each.image, each.state) for each in await containers(shop.client)]
+    with pytest.raises(UserError, match="web is not running"):
+        await exec_command.chosen(shop.client, "web", 0)
+
+
+async def test_a_long_wait_names_its_cause(shop, monkeypatch):
+    monkeypatch.setattr(rollout, "_QUIET_WAIT", 0)
+    shop.world.agents.waits["a"] = NEVER
+    with pytest.raises(UserError, match="db has not started after 5 s"):
+        await shop.apply("", options=ApplyOptions(timeout=5))
+    (line,) = (each for each in shop.said.splitlines() if "waits up to 5 s" in each)
+    assert "image" in line

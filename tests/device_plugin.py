@@ -70,7 +70,8 @@ class DevicePlugin(rpc.DevicePluginServicer):
 
 async def register(folder: Path, **fields: Any) -> None:
     """Call the node's Registration service, as soon as it listens."""
-    request = pb.RegisterRequest(**{"version": "v1beta1", "endpoint": ENDPOINT, "resource_name": RESOURCE} | fields)
+    usual: dict[str, Any] = {"version": "v1beta1", "endpoint": ENDPOINT, "resource_name": RESOURCE}
+    request = pb.RegisterRequest(**usual | fields)
     async with grpc.aio.insecure_channel(f"unix://{folder}/kubelet.sock") as channel:
         await rpc.RegistrationStub(channel).Register(request, timeout=60, wait_for_ready=True)
 

@@ -377,8 +377,8 @@ class Trial:
             # The list gets all the time: on a starved machine, each abandoned request would slow the next one down.
             return record, await self.history.lost(self._nodes[record.primary].machine.address)
 
-        record: Replication
         record, lost = await self._until(listed, "the volume is whole and every client commits", _TIMEOUT)
+        assert isinstance(record, Replication)
         assert not lost, f"{len(lost)} acknowledged commits are lost, such as {lost[:5]}"
         say(f"whole on {record.primary} after {time.monotonic() - since:.0f} s, {len(self.history.commits)} commits")
         return record

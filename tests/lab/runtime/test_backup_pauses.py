@@ -80,7 +80,7 @@ class Node:
             str(step),
             *files,
         ]
-        with subprocess.Popen(command, stdout=subprocess.PIPE) as writer:
+        with subprocess.Popen(list(map(str, command)), stdout=subprocess.PIPE) as writer:
             try:
                 assert writer.stdout is not None
                 writer.stdout.readline()

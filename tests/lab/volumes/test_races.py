@@ -51,7 +51,7 @@ def racing(volume, outside):
     with open(libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "rb", buffering=0) as events:  # noqa: PTH123
         for folder in [outside, *(path for path in outside.rglob("*") if path.is_dir())]:
             assert libc.inotify_add_watch(events.fileno(), bytes(folder), _IN_ALL_EVENTS) > 0
-        command = [sys.executable, "-IS", Path(__file__).with_name("pod.py"), volume, outside, SEED]
+        command = [sys.executable, "-IS", *map(str, (Path(__file__).with_name("pod.py"), volume, outside, SEED))]
         with subprocess.Popen(command, cwd=outside.parent, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as pod:
             assert pod.stdout is not None
             pod.stdout.readline()

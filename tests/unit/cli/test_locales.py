@@ -10,7 +10,7 @@ import pytest
 
 def config(folder, service, variables):
     (folder / "compose.yaml").write_text(f"name: shop\nservices:\n  web: {{image: nginx, {service}}}")
-    command = [Path(sys.executable).with_name("kybern"), "compose", "up", "-o", "yaml"]
+    command = [str(Path(sys.executable).with_name("kybern")), "compose", "up", "-o", "yaml"]
     environment = {b"PATH": os.environb[b"PATH"], b"HOME": bytes(folder), **variables}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, check=False)
 

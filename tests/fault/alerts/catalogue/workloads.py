@@ -71,7 +71,8 @@ def admission_webhook_is_down(site: Site, namespace: str) -> Steps:
 )
 def node_loses_a_label(site: Site, namespace: str) -> Steps:
     """The pods that others rely on ran only where that label was."""
-    daemons = deployment(nodeSelector={"role": "reflector"}) | {"kind": "DaemonSet"}
+    daemons = deployment(nodeSelector={"role": "reflector"})
+    daemons["kind"] = "DaemonSet"
     del daemons["spec"]["replicas"]
     site.sh("kubectl label node n1 role=reflector")
     site.apply(namespace, daemons, service())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 
 from cli.cluster.fleet.upgrades.legacy_settings import changing
@@ -30,7 +31,7 @@ def without(file, name):
 
 
 def test_a_new_cluster_has_the_defaults_of_the_model():
-    assert parse_settings([]) == Cluster() == Cluster(**OF_0_6)
+    assert parse_settings([]) == Cluster() == msgspec.convert(OF_0_6, Cluster)
 
 
 @pytest.mark.parametrize(

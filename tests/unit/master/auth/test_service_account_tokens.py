@@ -78,7 +78,7 @@ def test_a_token_is_valid_until_it_expires(signer: TokenSigner, clock: Moment) -
 
 def test_foreign_tokens_are_rejected(signer: TokenSigner, clock: Moment) -> None:
     stranger = TokenSigner(ec.generate_private_key(ec.SECP256R1()), ISSUER, clock)
-    unsigned = jwt.encode({"iss": ISSUER, "aud": ISSUER, "sub": "x", "exp": 2**40}, None, algorithm="none")
+    unsigned = jwt.encode({"iss": ISSUER, "aud": ISSUER, "sub": "x", "exp": 2**40}, "", algorithm="none")
     symmetric = jwt.encode({"iss": ISSUER, "aud": ISSUER, "sub": "x", "exp": 2**40}, jwt.Key.load("k" * 32, "HS256"))
     elsewhere = signer.sign(SUBJECT, ["vault"], 600)
     whole = signer.sign(SUBJECT, [], 600)

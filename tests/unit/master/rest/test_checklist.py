@@ -241,5 +241,5 @@ def test_the_certificates_of_cas_masters_and_nodes_are_listed_by_their_expiry() 
     ],
 )
 def test_a_certificate_whose_expiry_is_unknown_is_listed_too(change: dict[str, Any], holder: str) -> None:
-    facts = replace(PREPARED, **({"nodes": []} | change))
+    facts = replace(replace(PREPARED, nodes=[]), **change)
     assert [(one.holder, one.expires) for one in evaluate(facts).certificates] == [(holder, None)]

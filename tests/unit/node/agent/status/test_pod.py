@@ -21,7 +21,7 @@ def status(given: PodFacts) -> dict[str, Any]:
     return pod_status
 
 
-def condition(given: PodFacts, kind: str) -> dict[str, Any]:
+def condition(given: PodFacts, kind: str) -> Any:
     return next(c for c in status(given)["conditions"] if c["type"] == kind)
 
 
@@ -124,7 +124,7 @@ def test_conditions_while_it_starts() -> None:
     assert condition(facts(NEVER, exited(code=1)), "Ready")["reason"] == "PodFailed"
 
 
-def entry(given: PodFacts, name: str = "main") -> dict[str, Any]:
+def entry(given: PodFacts, name: str = "main") -> Any:
     pod_status = status(given)
     every = [*pod_status.get("initContainerStatuses", ()), *pod_status["containerStatuses"]]
     return next(e for e in every if e["name"] == name)

@@ -24,6 +24,7 @@ from lab.progress import Progress, require_root
 from lab.system import ADMIN_PATH
 
 app = typer.Typer(
+    rich_markup_mode=None,
     help="Run a multi-host cluster on this machine: the real daemons, with a network namespace per host.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,

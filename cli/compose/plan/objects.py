@@ -136,7 +136,8 @@ def last_wait(goal: Goal, demands: Demands, *, may_go_back: bool = False) -> Awa
 
 def await_start(goal: Goal, demands: Demands) -> Iterator[Operation]:
     """Yield the final wait of a command that does not wait for health, if any of its services may not run yet."""
-    started = (name_of(each) for each in goal.scope.covered(goal.converted) if goal.scope.starts(each))
+    covered = goal.scope.covered(goal.converted)
+    started = (name_of(each) for each in covered if goal.scope.starts(each) and not is_stopped(each))
     if names := [name for name in started if not _stays(name, goal, demands) or pending(goal.state.owned[name])]:
         yield AwaitStarted("", names)
 

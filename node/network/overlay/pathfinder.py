@@ -219,6 +219,7 @@ class PathFinder:
         relays = paths.relays_among([self.own, *peers])
         for at, pair in self._pairs.items():
             relaying = pair.relaying or at in self._relays
+            is_bound = pair.inherited and (self.bound is None or pair.peer.pods in self.bound)
             allowed = paths.candidates(
                 self._settings.transport,
                 self.own,
@@ -227,8 +228,11 @@ class PathFinder:
                 relays,
                 relaying=relaying,
                 inherited=pair.inherited,
-                is_bound=pair.inherited and (self.bound is None or pair.peer.pods in self.bound),
+                is_bound=is_bound,
             )
+            if is_bound and pair.current == paths.VXLAN:
+                # A change to the plain route would end those connections too.
+                allowed = tuple(sorted(allowed, key=lambda path: path == paths.ROUTE))
             if set(allowed) != set(pair.allowed) or allowed[:1] != pair.allowed[:1]:
                 pair.due = pair.due if pair.nonce else 0.0
             pair.allowed = allowed

@@ -97,7 +97,7 @@ def candidates(
         relays: the nodes that could pass packets on, best first.
         relaying: whether one of the two relays for the other, which it does only within WireGuard.
         inherited: whether an earlier agent has left a path in clear text, which WireGuard has not replaced yet.
-        is_bound: whether connections are open that would end with a change of the path (see `legacy.py`).
+        is_bound: whether connections are open that would end with a change of the path (`node.proxy.legacy`).
     """
     probed = own.answers and peer.answers
     encrypts = probed and own.has_wireguard and peer.has_wireguard

@@ -89,7 +89,8 @@ async def test_a_namespace_with_limits_does_not_stop_the_apply(shop: Shop) -> No
     assert inspected.recorded([shop.read(resources.DEPLOYMENTS, "db")])
     quota = {"metadata": {"name": "full"}, "spec": {"hard": {"pods": "0"}}}
     await shop.world.client.create(RESOURCES["ResourceQuota"], quota, "shop")
-    await shop.apply("", "  extra: {image: b}")
+    with pytest.raises(UserError, match="has not started"):
+        await shop.apply("", "  extra: {image: b}", ApplyOptions(timeout=1))
     assert "no VOLUME of a new image gets a claim" in shop.said
     assert shop.has(resources.DEPLOYMENTS, "extra")
 

@@ -11,7 +11,6 @@ import os
 import secrets
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -230,16 +229,11 @@ async def test_the_digest_of_an_export_covers_what_was_not_sent_again(site: Site
     assert target.digest.digest() == hashlib.sha256(file.read_bytes()).digest()
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-async def test_an_import_is_packed_unless_the_master_refuses_that(
-    importer: Importer, monkeypatch: pytest.MonkeyPatch, is_old: bool
-) -> None:
+async def test_an_import_is_packed(importer: Importer, monkeypatch: pytest.MonkeyPatch) -> None:
     (importer.source / "large").write_bytes(b"row\n" * (SIZE // 4))
     sizes = unpacked_sizes(monkeypatch)
-    if is_old:
-        monkeypatch.setattr("master.rest.volume_imports.packing", SimpleNamespace(PARAMETER="unknown"))
     await importer.complete()
-    assert not sizes if is_old else sum(sizes) >= SIZE
+    assert sum(sizes) >= SIZE
 
 
 async def test_the_limits_of_a_packed_piece_count_its_unpacked_bytes(importer: Importer) -> None:

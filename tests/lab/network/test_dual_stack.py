@@ -150,6 +150,7 @@ def test_a_load_balancers_ipv6_address_moves_to_a_healthy_node(network: Lab) -> 
         retry(lambda: holders() == [healthy.name], 60)
 
     n1, n2 = network.nodes
+    network.in_force()
     only(n1)
     assert retry(partial(ask, network.outside, BALANCER, 80), 60).startswith("a ")
     n1.ns.serve("host", 9000)

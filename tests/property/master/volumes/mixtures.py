@@ -105,6 +105,7 @@ def _for_retention(rng):
 
 
 def _for_compose(rng, **traits):
+    traits = {"has_deployments": True, "has_daemon_sets": True, **traits}
     return _small(rng, settings=replace(SETTINGS, volume_trash_ttl=rng.choice([20, LONG_TTL, LONG_TTL])), **traits)
 
 

@@ -125,7 +125,8 @@ async def test_a_namespace_leaves_kybern_and_arrives_elsewhere(
     assert [word for word in ("uid:", "clusterIP:", "volumeName", SCHEDULE, "status:") if word in text] == []
 
     other_nodes(shop, monkeypatch)
-    # The same API server stands in for the other cluster.
+    # The same API server stands in for the other cluster, which does not serve the site yet.
+    await shop.world.client.delete(resources.INGRESSES, "shop", "shop")
     said = await import_(shop, out / "shop")
     for claim in CLAIMS:
         assert listing(shop.folder / f"volumes/copy-{claim}") == listing(shop.folder / f"volumes/shop-{claim}")

@@ -141,6 +141,7 @@ async def test_a_restricted_ingress_goes_to_another_controller_only_by_the_users
         await import_(site, out / "shop")
     assert refusal.value.hint.endswith(f"--ingress-class {old}=other")
     assert "restricts access as the annotations say, for: ingress/admin" in (out / "shop" / folder.REPORT).read_text()
+    await site.world.client.delete(resources.INGRESSES, "admin", "shop")
     await import_(site, out / "shop", ingress_classes={old: "other"})
     assert (site.world.client.read(resources.INGRESSES, "admin", "copy") or {})["spec"]["ingressClassName"] == "other"
 

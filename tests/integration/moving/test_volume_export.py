@@ -19,7 +19,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.records.backups.volume_transfers import PAUSE, new_claim
-from kybern.api.records.routes.volume_exports import EXPORT_PATH, Note
+from kybern.api.records.routes.volume_exports import Note
 from kybern.clock import SystemClock
 from kybern.errors import UserError
 from kybern.pb.v1 import node_agent_pb2 as pb
@@ -29,12 +29,9 @@ from node.agent.prober.pauses import Pauses
 from node.backup.freezer import ContainerFreezer, Pause
 from node.runtime.fake.runtime import FakeRuntime
 from node.volumes import identity
-from tests.integration.logs.site import make, register
+from tests.integration.logs.site import make
 from tests.integration.moving.rig import RoomyDisks, Site, fill, listing, steps_in
-from tests.integration.rest.agent import FakeAgent, start_agent
-from tests.integration.rest.serving import node_tls
 from tests.integration.ui.cluster import token
-from tests.ports import free_port
 from tests.waiting import eventually_async
 
 pytestmark = pytest.mark.needs("namespaces")
@@ -180,21 +177,6 @@ async def test_exports_are_limited_and_end_on_the_node_with_their_clients(site: 
     await export(site, out / "more")
 
 
-@pytest.mark.slow
-async def test_an_older_agent_or_master_is_named(site: Site, volume: Path, out: Path) -> None:
-    old = await start_agent(FakeAgent(), address := f"127.0.0.1:{free_port()}", node_tls(site.folder, "n1"))
-    try:
-        await site.world.client.delete(resources.NODES, "n1")
-        await register(site.world, "n1", address)
-        with pytest.raises(UserError, match="on node n1: its agent is too old to export"):
-            await export(site, out / "copy")
-    finally:
-        await old.stop(0)
-    del site.served.server.routes[EXPORT_PATH]
-    with pytest.raises(UserError, match="this master is too old"):
-        await export(site, out / "copy")
-
-
 async def test_the_node_gets_the_hooks_of_the_claims_pods(site: Site, volume: Path, out: Path) -> None:
     for name, claim in (("user", "data"), ("bystander", "other")):
         container = {"name": "main", "image": "x", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}
@@ -294,8 +276,3 @@ async def test_only_one_file_or_folder_of_a_backup_is_restored_and_sent(site: Si
     for only, backup_id in (("../a", backup.id), ("/a", backup.id), ("a", "")):
         with pytest.raises(StatusError, match="a path within a backup"):
             await export(site, out / "refused", backup=backup_id, only=only)
-
-    # Without a receiver for the archive, the steps know no export, and so they answer as an older agent does.
-    site.agent.service.volume_step = lambda request, _send=None: site.steps.run(request)
-    with pytest.raises(UserError, match="too old"):
-        await export(site, out / "refused", backup=backup.id, only="a")

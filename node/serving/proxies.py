@@ -69,7 +69,7 @@ class ProxiesClient:
     async def have_all_stopped(self, addresses: Collection[str]) -> bool:
         """Wait until the proxy of every node has stopped sending requests to a pod. The caller limits the time.
 
-        Return False if a proxy cannot be asked, such as that of a lost node or of an older release.
+        Return False if a proxy cannot be asked, such as that of a lost node.
         """
         agents = [agent_of(node) for node in self._nodes() if proxy_ports(node)]
         answers = await asyncio.gather(*(self._wait_for(agent, addresses) for agent in agents))

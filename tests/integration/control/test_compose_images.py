@@ -1,4 +1,4 @@
-"""An apply asks a node about each image, and reports what older nodes and older applies mean for the services."""
+"""An apply asks a node about each image, and reports what CRI-O and older applies mean for the services."""
 
 from __future__ import annotations
 

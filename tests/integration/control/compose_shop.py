@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 import pytest
 
 from cli.compose import naming
-from cli.compose.cluster.objects import ProjectClient
+from cli.compose.cluster.objects import CLAIM, ProjectClient, name_of
 from cli.compose.cluster.status import STATUS_KINDS, ServiceStatus, awaited_services, status_of
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.load.project import LoadOptions, load
@@ -104,6 +104,12 @@ class Shop:
 
     def has(self, resource: Resource, name: str) -> bool:
         return bool(document := self.read(resource, name)) and "deletionTimestamp" not in document["metadata"]
+
+
+async def fill_with_nothing(client, converted, copy, *_):
+    """Stands in for `claim_import.fill`, which needs a real node. Without its claim, no pod would start."""
+    await client.apply(next(each for each in converted.shared if name_of(each) == (CLAIM, copy.claim)), force=True)
+    return []
 
 
 @contextlib.asynccontextmanager

@@ -20,7 +20,7 @@ from kybern.api.wellknown import LABEL_ARCH
 from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
 from kybern.images.manifests import ListedImage
-from tests.integration.control.compose_shop import Shop, open_shop
+from tests.integration.control.compose_shop import Shop, fill_with_nothing, open_shop
 
 ONE, TWO = (f"sha256:{digit * 64}" for digit in "12")
 
@@ -38,11 +38,8 @@ def nodes_report(shop: Shop, platform: str, node: str = "amd64", **more: Any) ->
 
 
 def have_data_in_docker(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def fill(*_arguments: object) -> list[str]:
-        return []
-
     monkeypatch.setattr(docker_builds, "has_docker", lambda: True)
-    monkeypatch.setattr("cli.compose.execute.claim_import.fill", fill)
+    monkeypatch.setattr("cli.compose.execute.claim_import.fill", fill_with_nothing)
     monkeypatch.setattr("cli.compose.convert.storage.local_docker.containers", list)
     (shop.folder / "data").mkdir()
     (shop.folder / "data" / "rows").write_text("1")

@@ -18,7 +18,7 @@ from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.document import Document
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import Shop, open_shop
+from tests.integration.control.compose_shop import Shop, fill_with_nothing, open_shop
 from tests.waiting import eventually_async
 
 PROJECT = ("volumes: ['data:/data'], expose: [80]", "volumes: {data: }")
@@ -52,11 +52,7 @@ async def test_a_renamed_service_starts_when_the_old_one_is_gone(shop: Shop, mon
 
 
 async def test_what_was_copied_is_remembered_without_the_namespace(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def fill(client: ProjectClient, converted: Any, *_: object) -> list[str]:
-        await client.apply(next(each for each in converted.shared if each["metadata"]["name"] == "data"), force=True)
-        return []
-
-    monkeypatch.setattr(claim_import, "fill", fill)
+    monkeypatch.setattr(claim_import, "fill", fill_with_nothing)
     monkeypatch.setattr(claim_sources, "has_docker", lambda: True)
     for name, answer in {"volume_names": {"shop_data"}, "volume_sizes": {}, "containers": []}.items():
         monkeypatch.setattr(local_docker, name, lambda answer=answer: answer)

@@ -64,7 +64,8 @@ async def test_old_pods_serve_while_releases_on_other_ports_do_not_start(tmp_pat
         outages = note_outages(shop, monkeypatch)
         shop.world.agents.start = 3600
         for port in (3000, 4000):
-            await shop.apply(f"expose: [{port}], x-kybern: {SITE}", name="web")
+            with pytest.raises(UserError, match="web has not started"):
+                await shop.apply(f"expose: [{port}], x-kybern: {SITE}", options=ApplyOptions(timeout=2), name="web")
         assert backends(shop) == [("web", 4000)]
         assert outages == []
         assert "fail" not in shop.said
@@ -142,11 +143,9 @@ async def test_a_new_password_does_not_wait_for_the_new_service(tmp_path, monkey
         (tmp_path / "users").write_text("ada:secret")
         site = json.dumps({"https": {"host": "a.test", "password": "users"}})
         shop.world.agents.start = 3600
-        await shop.apply(
-            "expose: [8080]",
-            f"  front: {{image: b, expose: [80], x-kybern: {site}}}\nsecrets: {{users: {{file: users}}}}",
-            name="web",
-        )
+        front = f"  front: {{image: b, expose: [80], x-kybern: {site}}}\nsecrets: {{users: {{file: users}}}}"
+        with pytest.raises(UserError, match="has not started"):
+            await shop.apply("expose: [8080]", front, ApplyOptions(timeout=2), name="web")
         assert backends(shop) == [("front", 80)]
         assert "its new restrictions cannot wait" in shop.said
 

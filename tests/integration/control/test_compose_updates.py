@@ -26,7 +26,7 @@ from kybern.api.helpers import sysctls
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import Shop, open_shop
+from tests.integration.control.compose_shop import Shop, fill_with_nothing, open_shop
 
 ONE, TWO = (f"sha256:{digit * 64}" for digit in "12")
 UP = ApplyOptions()
@@ -199,17 +199,12 @@ async def test_a_failed_update_goes_back_unless_its_image_has_run_on_a_volume(
 
 
 async def test_a_move_keeps_the_image_of_dockers_container(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def fill(*_arguments: object) -> list[str]:
-        return []
-
     labels = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
     container = local_docker.Container("shop-db-1", False, labels, [], "a:latest", "id")
     monkeypatch.setattr(docker_builds, "has_docker", lambda: True)
     monkeypatch.setattr(local_docker, "containers", lambda: [container])
     monkeypatch.setattr(local_docker, "repository_digests", lambda name: [f"a@{ONE if name == 'id' else TWO}"])
-    monkeypatch.setattr("cli.compose.execute.claim_import.fill", fill)
-    # This `fill` creates no claim, so the pod cannot start.
-    monkeypatch.setattr("cli.compose.plan.up.await_start", lambda *_: ())
+    monkeypatch.setattr("cli.compose.execute.claim_import.fill", fill_with_nothing)
     (shop.folder / "data").mkdir()
     (shop.folder / "data" / "rows").write_text("1")
     await shop.apply("volumes: ['./data:/data']")

@@ -13,6 +13,7 @@ from cli.compose.verbs.up import ApplyOptions
 from kybern.api.kinds.apps import DEPLOYMENTS
 from kybern.api.resources import SECRETS
 from kybern.document import Document
+from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop
 from tests.waiting import eventually_async
 
@@ -53,7 +54,8 @@ async def test_failed_updates_keep_the_variables_of_the_pods_that_run(shop: Shop
     old = container(shop)
     nowhere = "restart: always, deploy: {placement: {constraints: [node.labels.a==b]}}"
     for mode in ("broken", "worse", "worst"):
-        await shop.apply(f"{nowhere}, environment: {{MODE: {mode}}}", options=ApplyOptions(force=True))
+        with pytest.raises(UserError, match="db has not started"):
+            await shop.apply(f"{nowhere}, environment: {{MODE: {mode}}}", options=ApplyOptions(force=True, timeout=1))
     assert values(shop, old) == {"MODE": "good"}
 
 

@@ -48,7 +48,11 @@ _UNIT = {
     "property": ["tests/property"],
 }
 _CLUSTER = {"cluster": ["tests/lab/cluster/test_kubectl.py", "tests/lab/cluster/test_faults.py"]}
+# These mostly wait for fake pods, so two halves run side by side.
+_COMPOSE = sorted(str(file.relative_to(ROOT)) for file in ROOT.glob("tests/integration/control/test_compose_*.py"))
 _INTEGRATION = {
+    "compose-1": _COMPOSE[::2],
+    "compose-2": _COMPOSE[1::2],
     "control-plane": ["tests/integration/apiserver", "tests/integration/control"],
     "integration": ["tests"],
     "store": ["tests/integration/store"],
@@ -74,7 +78,10 @@ _SLOW = {
 # The slow parts that CI runs for every change.
 _CORE = ("guides", "tutorial", "upgrades", "volume-backups", "browser")
 # The parts that mostly wait begin early, so that no core is idle at the end.
-_QUICK_ORDER = ("unit-kybern", "unit-node", "cluster", "store", "integration", "control-plane", "unit", "property")
+_QUICK_ORDER = (
+    *("compose-1", "compose-2", "unit-kybern", "unit-node", "cluster", "store", "integration", "control-plane"),
+    *("unit", "property"),
+)
 _PATHS = _UNIT | _CLUSTER | _INTEGRATION | _SLOW
 # Sets have the same order in every run, so that tests on virtual time are repeatable.
 _REPEATABLE = {"PYTHONHASHSEED": "1"}

@@ -70,7 +70,7 @@ class Caller:
 
     def _new_client(self) -> APIClient:
         # The adapter decides where requests go, so this address is only a name.
-        client = APIClient("tcp://localhost:2375", version=self.api)
+        client = _Client("tcp://localhost:2375", version=self.api)
         client.timeout = None  # type: ignore[assignment] # docker-py documents None, and its stubs lack it.
         # Neither proxies nor .netrc of the environment have anything to do with the engine.
         client.trust_env = False
@@ -97,6 +97,19 @@ class Caller:
         except OSError as error:
             raise endpoint.unreachable_error(error) from error
         return self._socket
+
+
+class _Client(APIClient):
+    """Ignores the `config.json` of the agent's user, in which one odd login would make every call fail."""
+
+    @property
+    def _general_configs(self) -> dict[str, Any]:
+        # docker-py has no argument for this, and it reads the file again if the settings are empty.
+        return {"auths": {}}
+
+    @_general_configs.setter
+    def _general_configs(self, _: object) -> None:
+        pass
 
 
 class _Connection(urllib3.connection.HTTPConnection):

@@ -62,6 +62,17 @@ async def test_docker_py_runs_the_containers(engine, runtime):
     assert engine.agents == {"docker-sdk-python"}
 
 
+@pytest.mark.parametrize(
+    "settings",
+    ['{"auths": {"registry.example": {"auth": ""}}}', '{"auths": {"registry.example": null}}', '{"proxies": null}'],
+)
+async def test_the_docker_settings_of_the_agents_user_stop_no_call(runtime, tmp_path, monkeypatch, settings):
+    (tmp_path / "config.json").write_text(settings)
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    assert (await runtime.version()).version == VERSION["Version"]
+    await runtime.stop_container("c", 1)
+
+
 async def test_calls_that_hang_hold_up_no_other_pod(engine, runtime):
     calls = [runtime.exec_sync("hung", ["true"], 1) for _ in range(40)]
     calls += [runtime.stop_container("hung", 3600) for _ in range(40)]

@@ -15,6 +15,7 @@ from master.admission.plugins.certificates import CertificateAdmission
 from master.admission.plugins.cloud_nodes import CloudNodes
 from master.admission.plugins.cluster_settings import ClusterSettings, RetentionStamps
 from master.admission.plugins.compose_node_ports import ComposeNodePorts
+from master.admission.plugins.copied_workloads import CopiedWorkloads
 from master.admission.plugins.default_classes import DefaultClasses, PriorityAdmission, RuntimeClassAdmission
 from master.admission.plugins.default_tolerations import DefaultTolerationSeconds
 from master.admission.plugins.device_claims import DeviceAdminAccess
@@ -167,6 +168,7 @@ def default_chain(
             NamespaceImages(lookup, authorizer),
             MountableSecrets(lookup),
             DeviceAdminAccess(lookup),
+            CopiedWorkloads(lookup),
             ExternalIps(lookup, settings),
             PoliciesForTheProxy(lookup, settings),
             ClusterSettings(lookup, authorizer, settings.current),

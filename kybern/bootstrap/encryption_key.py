@@ -6,16 +6,18 @@ without SSH and in any order. A master only reads with that key, until `master.e
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from pathlib import Path
 
+import msgspec
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from kybern import atomic_file, presence
 from kybern.bootstrap import bundles
 from kybern.bootstrap.certificates import ENCRYPTION_FILE
-from kybern.config import encryption
+from kybern.config import encryption, yaml_edit, yaml_file
 from kybern.config.encryption import Key, Rule
 from kybern.config.models import MasterConfig
 from kybern.daemon import StartupError
@@ -40,12 +42,23 @@ def provide(config_file: Path, config: MasterConfig) -> MasterConfig:
         if len(rules) == 1 and rules[0].keys:
             text = encryption.WAITING + encryption.render(Rule(rules[0].resources, None, rules[0].keys))
             bundles.write(folder, {ENCRYPTION_FILE: text.encode()}, force=True)
-        provided: MasterConfig = replace(config, encryption=path)
-        bundles.write(folder, {config_file.name: bundles.edit_config(config_file, provided)}, force=True)
-    except (OSError, StartupError, UserError) as error:
+        bundles.write(folder, {config_file.name: _naming(config_file.read_bytes(), path)}, force=True)
+    except (OSError, ValueError, StartupError, UserError) as error:
         log.warning("Secrets stay unencrypted, because this master cannot keep a key: %s", error)
         return config
+    provided: MasterConfig = replace(config, encryption=path)
     return provided
+
+
+def _naming(data: bytes, path: Path) -> bytes:
+    """The content of `master.yaml` with this encryption file. Raises ValueError."""
+    # A file that is written from the model lacks the settings with today's default, and a migration looks for those.
+    written = yaml_file.parse(data)
+    wanted = written | {"encryption": str(path)}
+    with contextlib.suppress(ValueError):
+        if yaml_file.parse(edited := yaml_edit.edit(data, written, wanted)) == wanted:
+            return edited
+    return msgspec.yaml.encode(wanted)
 
 
 def derived(config: MasterConfig) -> Key:

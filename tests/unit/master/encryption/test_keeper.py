@@ -1,6 +1,7 @@
 """Masters of an unencrypted cluster agree on a key, and encrypt the store, on virtual time."""
 
 import asyncio
+import json
 import shutil
 from pathlib import Path
 from typing import cast
@@ -16,7 +17,7 @@ from kybern.client.etcd import EtcdClient
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Put
 from kybern.clock import run_virtual
-from kybern.config import encryption
+from kybern.config import encryption, legacy_defaults, yaml_file
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig
 from kybern.errors import UserError
@@ -123,6 +124,14 @@ def test_the_keys_of_a_file_that_the_configuration_no_longer_names_are_kept(old)
     path.write_text(encryption.render(encryption.for_secrets(key)))
     assert started(old["m1"]).encryption == path
     assert encryption_key.waiting_key(path) == key
+
+
+def test_a_file_in_json_keeps_the_settings_that_the_migration_reads(old):
+    document = yaml_file.parse(old["m1"].read_bytes())
+    document["cluster"] |= {"public_addresses": "auto", "ingress_ipv6": True}
+    old["m1"].write_text(json.dumps(document))
+    assert started(old["m1"]) == load(old["m1"], MasterConfig)
+    assert legacy_defaults.file_settings(old["m1"].read_bytes()) == document["cluster"]
 
 
 def test_a_master_that_cannot_keep_a_key_starts_without_one(old, caplog):

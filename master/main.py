@@ -60,6 +60,7 @@ from master.heartbeats import Heartbeats
 from master.images.service import SERVICE_NAME as IMAGES_SERVICE
 from master.joining.server import JoinServer
 from master.leader_election import CONTROLLERS, READ_AT_START, SCHEDULER, LeaderElectedComponents
+from master.migrations.legacy_clients import keep_policies
 from master.migrations.runner import Migrations
 from master.original_machines import guard_for
 from master.rest.aggregation.availability import AvailabilityController
@@ -195,6 +196,7 @@ async def _with_api_server(
         follow_members(store, joining.acquaint),
         after(migrations.checked.wait, bootstrap.run()),
         after(server.synced, label_namespaces(own, server.lookup, server.authorizer.roles)),
+        after(server.synced, keep_policies(own, server.lookup)),
         ClusterAuthenticationTrustController(own, config.client_tls, server.lookup).run(),
         joining.run(),
         after(server.synced, supervise("encryption", Keeper(config, store, api.peers.gather).run)),

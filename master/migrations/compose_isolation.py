@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -22,13 +23,19 @@ _KINDS = (DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, JOBS, resources.SERVICES, res
 
 async def migrate(client: Client) -> None:
     """Apply each policy as its project's `up` would, so that the next `up` finds nothing to change."""
+    await add_lacking(client, "", lambda _: True)
+
+
+async def add_lacking(client: Client, namespace: str, counts: Callable[[Document], bool]) -> None:
+    """Do that for the objects that count in one namespace, or with "" in all. Raises StatusError."""
     by_namespace = defaultdict[str, list[Document]](list)
     for resource in _KINDS:
         # A user's own policy may have the name that ours would get.
         labels = "" if resource is resources.NETWORK_POLICIES else LABEL_COMPOSE_PROJECT
-        for document in map(msgspec.json.decode, (await client.list(resource, labels=labels)).items):
+        for document in map(msgspec.json.decode, (await client.list(resource, namespace, labels=labels)).items):
             by_namespace[document["metadata"]["namespace"]].append(document | {"kind": resource.kind})
-    policies = (policy for objects in by_namespace.values() for policy in isolation.lacking(objects))
+    counted = (list(filter(counts, objects)) for objects in by_namespace.values())
+    policies = (policy for objects in counted for policy in isolation.lacking(objects))
     await attempt_all(partial(_apply, client, policy) for policy in policies)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,8 @@ from kybern.client.interface import PatchType, WriteOptions
 from kybern.config import settings
 from kybern.config.models import Cluster
 from master.migrations import compose_isolation, compose_node_ports
+from master.migrations.legacy_clients import DELAY, keep_policies
+from tests.background import background
 from tests.integration.control.compose_shop import Shop, open_shop
 from tests.waiting import eventually_async
 
@@ -141,3 +144,27 @@ async def test_a_node_port_that_a_user_has_asked_for_stays(shop: Shop) -> None:
     await compose_node_ports.migrate({}, shop.world.client)
     await shop.apply("ports: ['8001:81']")
     assert await node_ports(shop) == before
+
+
+async def test_policies_that_the_last_release_removes_as_orphans_come_back_but_not_after_down(shop: Shop) -> None:
+    await shop.apply(PORTS, SHARED)
+    wanted, client = await policies(shop), shop.world.client
+    async with background(keep_policies(client, shop.world.server.lookup)):
+        await asyncio.sleep(0)
+        for name in wanted:
+            await client.delete(NETWORK_POLICIES, name, "shop")
+
+        async def are_back() -> bool:
+            return await policies(shop) == wanted
+
+        await eventually_async(are_back)
+        # A user's copy of a workload has the project's label too.
+        db = await shop.client.find(("Deployment", "db"))
+        assert db is not None
+        copy = {"metadata": {"name": "copy", "labels": db["metadata"]["labels"]}, "spec": db["spec"] | {"replicas": 0}}
+        await client.create(DEPLOYMENTS, copy, "shop")
+        await client.delete(DEPLOYMENTS, "db", "shop")
+        for name in wanted:
+            await client.delete(NETWORK_POLICIES, name, "shop")
+        await asyncio.sleep(2 * DELAY)
+        assert await policies(shop) == {}

@@ -189,7 +189,9 @@ def _keep_encryption(previous: Path) -> None:
     field, text = re.compile(rb"(?m)^encryption:.*\n?"), saved.read_bytes()
     if (named := field.search(present.read_bytes())) and named[0] not in text:
         staged = Path(shutil.copy2(saved, previous / saved.name))
-        staged.write_bytes(field.sub(b"", text).rstrip() + b"\n" + named[0])
+        # No line can be added to JSON. The new master has turned such a file into YAML with the same settings.
+        is_json = re.search(rb"(?m)^\{", text)
+        staged.write_bytes(present.read_bytes() if is_json else field.sub(b"", text).rstrip() + b"\n" + named[0])
         _sync(previous)
         staged.rename(saved)
 

@@ -185,7 +185,7 @@ def test_the_reason_for_a_rollback_is_the_error_without_the_lines_of_progress(pr
     assert replacing._describe_error(subprocess.CalledProcessError(1, "program", stderr=printed)) == reason
 
 
-@pytest.mark.parametrize("before", ["encryption: null\nname: m1\n", "name: m1"])
+@pytest.mark.parametrize("before", ["encryption: null\nname: m1\n", "name: m1", '{"name": "m1"}', "# A\n{name: m1}"])
 def test_a_rollback_keeps_the_key_that_secrets_may_have_by_then(tmp_path, monkeypatch, before):
     etc, prefix = tmp_path / "etc", tmp_path / "kybern"
     etc.mkdir()
@@ -196,7 +196,8 @@ def test_a_rollback_keeps_the_key_that_secrets_may_have_by_then(tmp_path, monkey
 
     def restart(prefix):
         if version_in(prefix) == "new":
-            (etc / "master.yaml").write_text("name: m1\nencryption: /etc/kybern/pki/encryption.key\nnew: true\n")
+            edited = "" if "{" in before else "new: true\n"
+            (etc / "master.yaml").write_text(f"name: m1\nencryption: /etc/kybern/pki/encryption.key\n{edited}")
             raise replacing.UpgradeError("the node does not serve")
 
     monkeypatch.setattr(replacing, "ETC", etc)

@@ -17,6 +17,7 @@ import msgspec
 from cli.compose import naming
 from cli.compose.cluster.objects import RESOURCES, ObjectName, ProjectClient, name_of
 from cli.compose.cluster.state import State
+from cli.compose.convert.https.ingresses import certified_hosts
 from cli.compose.mounted import Parent
 from cli.compose.notes import Note, Weight
 from cli.compose.ownership import Document
@@ -88,6 +89,10 @@ async def conflicts(
         balanced = (service for service, _ in ports if service.spec.type == "LoadBalancer")
         notes += (Note(service.spec.selector[naming.SERVICE], "ports", text, Weight.DATA) for service in balanced)
     notes += [note for ingress in ingresses for note in _about_host(ingress, others, blocks, state.record.original)]
+    certified = {host for hosts in certified_hosts(manifests).values() for host in hosts}
+    if not others.settings.acme.email and any(each.spec.rules[0].host not in certified for each in ingresses):
+        text = "certificates need one setting: `kybern config set acme.email=ADDRESS`"
+        notes.append(Note("", "https", text, Weight.REMARK))
     return list(dict.fromkeys(notes))
 
 
@@ -195,8 +200,6 @@ def _about_host(ingress: Ingress, others: Others, blocks: Weight, original: Pare
     if len(namespaces) > 1 and not original and all(_paths(ingress).isdisjoint(_paths(other)) for other in rivals):
         command = command_line("kubectl", "annotate", "namespace", *namespaces, f"{RESERVED_HOSTS}={host}")
         yield Note("", "https", f"to share {host}, so that the longest path wins: `{command}`")
-    if not others.settings.acme.email:
-        yield Note("", "https", "certificates need one setting: `kybern config set acme.email=ADDRESS`", Weight.REMARK)
 
 
 def _paths(ingress: Ingress) -> set[str]:

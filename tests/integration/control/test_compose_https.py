@@ -61,3 +61,14 @@ async def test_a_path_on_the_host_of_another_project_gets_the_command_that_share
         await shop.apply("x-kybern: {https: [{host: a.test, path: /news}, b.test]}")
         assert "kubectl annotate namespace default shop kybern.io/reserved-hosts=a.test" in shop.said
         assert "reserved-hosts=b.test" not in shop.said
+
+
+async def test_only_a_host_without_its_own_certificate_is_told_of_acme(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own, secrets = "{host: a.test, certificate: chain}, {host: a.test, path: /b}", "secrets: {chain: {external: true}}"
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply(f"x-kybern: {{https: [{own}]}}", secrets)
+        assert "acme.email" not in shop.said
+        await shop.apply(f"x-kybern: {{https: [{own}, b.test]}}", secrets)
+        assert "acme.email" in shop.said

@@ -115,6 +115,7 @@ class Preparer:
             state = await parents.with_originals_tasks(client, state)
         salts = (stamp.salt for entry in state.history.entries.values() for stamp in entry.stamps.values())
         settings = replace(settings, salt=next(filter(None, salts), secrets.token_hex(16)))
+        settings = replace(settings, last_manifests=state.last_manifests)
         settings = renames.on_top_of(settings, state, project, options.renames)
         converted = convert(project, settings, namespace)
         if inheritance is None:

@@ -72,3 +72,19 @@ async def test_only_a_host_without_its_own_certificate_is_told_of_acme(
         assert "acme.email" not in shop.said
         await shop.apply(f"x-kybern: {{https: [{own}, b.test]}}", secrets)
         assert "acme.email" in shop.said
+
+
+@pytest.mark.parametrize(("password", "is_new"), [("horse", False), ("staple", True)])
+async def test_up_after_down_names_new_passwords_only_if_there_are_some(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, password: str, is_new: bool
+) -> None:
+    service = "volumes: ['db:/db'], x-kybern: {https: {host: a.test, password: users}}"
+    rest, users = "volumes: {db: {}}\nsecrets: {users: {file: users.txt}}", tmp_path / "users.txt"
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        users.write_text("ada:horse")
+        await shop.apply(service, rest)
+        await shop.delete(volumes=False)
+        users.write_text(f"ada:{password}")
+        await shop.apply(service, rest)
+        assert "pass its password" in shop.said
+        assert ("new users, passwords or addresses" in shop.said) == is_new

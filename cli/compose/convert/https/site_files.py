@@ -54,7 +54,9 @@ class SiteFiles:
             return external
         secret = self._name("users", name)
         passwords = _passwords(self._text_or_applied(name, secret, "auth"))
-        lines = (self._applied(secret, "auth") or b"").decode(errors="replace").split()
+        # After `down`, the project has a new salt. New hashes would then be reported as new passwords.
+        last = content_of(self.settings.last_manifests.get(("Secret", secret), {}), "auth")
+        lines = (self._applied(secret, "auth") or last or b"").decode(errors="replace").split()
         before = dict(line.partition(":")[::2] for line in lines)
         salt = f"{self.settings.salt} {secret}"
         hashes = {user: _hashed(text, before.get(user, ""), f"{salt} {user}") for user, text in passwords.items()}

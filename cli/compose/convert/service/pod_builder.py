@@ -56,6 +56,8 @@ class ConvertOptions:
     https: HttpsChoices = field(default_factory=HttpsChoices)
     # The project's objects in the cluster, by kind and name.
     applied: Mapping[tuple[str, str], Mapping[str, Any]] = field(default_factory=dict)
+    # The manifests of the last deploy, by kind and name. Unlike the objects, they outlast `down`.
+    last_manifests: Mapping[tuple[str, str], Mapping[str, Any]] = field(default_factory=dict)
     # The services in the cluster that have no pod of an earlier release.
     rolled_out: frozenset[str] = frozenset()
     # The workloads of the project that this one is renamed or copied from.

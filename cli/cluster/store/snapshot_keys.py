@@ -8,7 +8,7 @@ from pathlib import Path
 
 from cli.shared import saved_keys
 from cli.shared.reporting import Report
-from kybern import atomic_file
+from kybern import atomic_file, presence
 from kybern.bootstrap import encryption_key
 from kybern.bootstrap.bundles import load_config
 from kybern.client.encrypted import problem, sealed_with, unseal
@@ -36,6 +36,13 @@ def provide(snapshot: Path, folder: Path, report: Report) -> None:
         sealed = by_key(snapshots.values(snapshot))
     except InvalidSnapshotError:
         return
+    # The file is not written from the snapshot's keys, because the other masters may encrypt with a newer one.
+    if config.encryption is not None and not presence.exists(config.encryption):
+        raise UserError(
+            f"this master's {config.encryption} is missing; nothing was changed",
+            "copy it from another master. If none has it, copy your cluster's newest file encryption-key-* there, "
+            f"from the folder {saved_keys.FOLDER} beside your kubeconfig",
+        )
     own = encryption.keys_in(config.encryption)
     if not (lacking := {name: pairs for name, pairs in sealed.items() if not _opens(own, pairs)}):
         return

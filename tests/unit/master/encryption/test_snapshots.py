@@ -75,6 +75,22 @@ def test_a_restore_stops_without_the_key_and_finds_a_saved_one(snapshot: Path, t
     assert (keyring.writing(DB), keyring.names) == (own, (own.name, KEY.name))
 
 
+def test_a_restore_says_how_to_get_a_lost_key_file_back(snapshot: Path, tmp_path: Path) -> None:
+    folder = tmp_path / "m1"
+    assert init(folder) == 0
+    encrypt_snapshot(snapshot, KEYRING)
+    saved_keys.save([tmp_path / "home/.kube/config"], Keys("shop", "a" * 32, encryption=(KEY,)), print)
+    (key_file := folder / "pki/encryption.key").unlink()
+    before = contents(folder)
+    with pytest.raises(UserError, match=r"encryption\.key is missing; nothing was changed"):
+        snapshot_keys.provide(snapshot, folder, print)
+    assert contents(folder) == before
+    (saved,) = tmp_path.glob("home/.kube/kybern-keys/*/encryption-key-*")
+    key_file.write_bytes(saved.read_bytes())
+    snapshot_keys.provide(snapshot, folder, print)
+    assert MasterKeyring(key_file).writing(DB) == KEYRING.writing(DB)
+
+
 def test_a_key_that_only_the_history_needs_stops_no_restore() -> None:
     history = [(DB, KEYRING.seal(DB, b"1")), (GONE, KEYRING.seal(GONE, b"2")), (DB, b"plain"), (GONE, b"")]
     assert snapshot_keys.by_key(history) == {}

@@ -42,6 +42,9 @@ PACKAGES: dict[str, dict[str, str]] = {
         "nft": "nftables",
         "tail": "coreutils",
         "haproxy": "haproxy",
+        "wg": "wireguard-tools",
+        # Nodes use it if the kernel has no WireGuard.
+        "wireguard-go": "wireguard-go",
     },
     # For `make test`.
     "test": {
@@ -68,8 +71,6 @@ PACKAGES: dict[str, dict[str, str]] = {
         "docker-registry": "docker-registry",
         "prometheus": "prometheus",
         "ufw": "ufw",
-        "wg": "wireguard-tools",
-        "wireguard-go": "wireguard-go",
         "drbdsetup": "drbd-utils",
         "qemu-system-x86_64": "qemu-system-x86",
         "depmod": "kmod",

@@ -77,7 +77,7 @@ before-0.7:
   - id: compose-needs-this-command
     if: computers or CI jobs that apply Compose projects
     do: upgrade `kybern` there too. The next `up` then salts the hashes of the sites' passwords
-    else: they create projects that every pod reaches, and refuse one whose variables this version has applied
+    else: they refuse a project whose variables this version has applied
     check: [compose]
   - id: imports-stop-for-unknown-classes
     if: a script that imports namespaces whose storage or Ingress classes the target lacks

@@ -1,4 +1,4 @@
-"""Legacy (0.6.0): its `compose up` deletes a project's default policies as orphans. Writes those NetworkPolicies again.
+"""Legacy (0.6.0): its `compose up` makes no default policies, and deletes them as orphans. Writes NetworkPolicies.
 
 Otherwise one deploy from a computer that is not upgraded yet would open the project to every pod. Runs on every master.
 """
@@ -10,8 +10,11 @@ import logging
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.kinds.apps import DAEMON_SETS, DEPLOYMENTS, STATEFUL_SETS
+from kybern.api.kinds.batch import JOBS
 from kybern.api.records.compose import isolation
 from kybern.api.records.compose.docker_network import field_manager, is_default_policy
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.client.interface import Client
 from kybern.document import Document
 from master.migrations import compose_isolation
@@ -25,15 +28,22 @@ DELAY = 1.0
 
 
 async def keep_policies(client: Client, lookup: Lookup) -> None:
-    """After the deletion of a default policy, write those that its namespace's projects lack, until cancelled."""
+    """Write the default policies that projects lack after a new workload or a deletion, until cancelled."""
     namespaces, is_due = set[str](), asyncio.Event()
 
-    def note(old: Entry | None, new: Entry | None) -> None:
+    def note_workload(old: Entry | None, new: Entry | None) -> None:
+        if old is None and new is not None and LABEL_COMPOSE_PROJECT in new.labels:
+            namespaces.add(new.namespace)
+            is_due.set()
+
+    def note_policy(old: Entry | None, new: Entry | None) -> None:
         if old is not None and new is None and is_default_policy(old.document()["spec"].get("podSelector") or {}):
             namespaces.add(old.namespace)
             is_due.set()
 
-    lookup.follow(resources.NETWORK_POLICIES, note)
+    lookup.follow(resources.NETWORK_POLICIES, note_policy)
+    for resource in (DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, JOBS):
+        lookup.follow(resource, note_workload)
     while True:
         await is_due.wait()
         await asyncio.sleep(DELAY)
@@ -42,7 +52,7 @@ async def keep_policies(client: Client, lookup: Lookup) -> None:
             try:
                 await compose_isolation.add_lacking(client, namespace, _counts)
             except StatusError as error:
-                log.info("the Compose projects in %s do not get their default policies back: %s", namespace, error)
+                log.info("the Compose projects in %s do not get their default policies: %s", namespace, error)
                 # A refusal would last, as in a namespace that is being deleted.
                 if error.code >= 500:
                     namespaces.add(namespace)

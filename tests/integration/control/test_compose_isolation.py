@@ -168,3 +168,19 @@ async def test_policies_that_the_last_release_removes_as_orphans_come_back_but_n
             await client.delete(NETWORK_POLICIES, name, "shop")
         await asyncio.sleep(2 * DELAY)
         assert await policies(shop) == {}
+
+
+async def test_a_project_that_the_last_release_creates_gets_its_policies(shop: Shop) -> None:
+    await shop.apply(PORTS, SHARED)
+    wanted, client = await policies(shop), shop.world.client
+    (workload,) = (await read_state(shop.client)).history.current.workloads
+    await client.delete(DEPLOYMENTS, "db", "shop")
+    for name in wanted:
+        await client.delete(NETWORK_POLICIES, name, "shop")
+    async with background(keep_policies(client, shop.world.server.lookup)):
+        await shop.client.apply(workload, force=False)
+
+        async def are_there() -> bool:
+            return await policies(shop) == wanted
+
+        await eventually_async(are_there)

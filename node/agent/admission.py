@@ -17,6 +17,7 @@ from typing import Any
 from kybern.api.helpers import sysctls
 from kybern.api.helpers.pods import node_affinity
 from kybern.api.helpers.pods.pod_requests import PODS, HostPort, amount_of, host_ports, total_requests
+from kybern.api.records.compose import like_docker
 from kybern.api.types import Node, Pod
 from kybern.api.wellknown import POD_REJECTED
 from kybern.clock import rfc3339
@@ -75,9 +76,11 @@ def forbidden_sysctl(pod: Pod, allow_list: Sequence[str]) -> str:
     """Why the node does not set one of the pod's sysctls; empty if it sets all."""
     shared = {sysctls.NETWORK: pod.spec.host_network, sysctls.IPC: pod.spec.host_ipc}
     for name in (sysctl.name for sysctl in pod.spec.security_context.sysctls):
-        if not sysctls.is_allowed(name, allow_list):
+        namespace = sysctls.namespace_of(name)
+        # Docker sets whatever the kernel confines. Pod Security still refuses these wherever it refuses privileges.
+        if not (namespace and like_docker.is_requested(pod)) and not sysctls.is_allowed(name, allow_list):
             return f'forbidden sysctl: "{name}" not allowlisted; see allowed_unsafe_sysctls in node.yaml'
-        if shared.get(namespace := sysctls.namespace_of(name), True):
+        if shared.get(namespace, True):
             return f'forbidden sysctl: "{name}" not allowed with host {namespace} enabled'
     return ""
 

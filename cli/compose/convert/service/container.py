@@ -29,6 +29,7 @@ from cli.compose.errors import ComposeError
 from cli.compose.load import extension, shell_words
 from cli.compose.load.fields import Fields, describe_value, quantity, text_of
 from cli.compose.load.interpolation import env_file, value_of
+from cli.compose.notes import Blocker
 from kybern import linux
 from kybern.api.helpers import sysctls
 from kybern.api.records.compose.like_docker import HealthOptions
@@ -178,8 +179,10 @@ def _security(pod: PodBuilder) -> None:
     if sysctl := fields.pairs("sysctls"):
         entries = [{"name": name, "value": value or ""} for name, value in sysctl.items()]
         pod.spec.setdefault("securityContext", {})["sysctls"] = entries
-        if unsafe := [name for name in sysctl if not sysctls.is_allowed(name, ())]:
-            pod.note("sysctls", f"{', '.join(unsafe)}: it runs only on nodes with that in `allowed_unsafe_sysctls`")
+        if of_host := [name for name in sysctl if not sysctls.namespace_of(name)]:
+            pod.note(
+                "sysctls", Blocker(f"{', '.join(of_host)}: a container cannot have its own; set it on the servers")
+            )
     _isolation(pod)
 
 

@@ -1,8 +1,8 @@
 """The annotation with which a pod asks its node to run containers as Docker does. Pure.
 
 The annotation holds what a Compose file can say and a pod's spec cannot. Tenants write it, and Pod Security does not
-read it. So it grants nothing by itself: a device needs a hostPath volume, a raised limit needs a capability, and a
-user's name is subject to `runAsNonRoot`.
+read it. So it grants nothing that Pod Security would refuse: a device needs a hostPath volume, a raised limit needs a
+capability, a sysctl stands in the pod's spec, and a user's name is subject to `runAsNonRoot`.
 """
 
 from __future__ import annotations

@@ -9,10 +9,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from kybern.api import resources
-from node.agent.admission import MAX_CONTAINERS
+from kybern.api.records.compose import like_docker
+from kybern.api.types import Pod
+from node.agent.admission import MAX_CONTAINERS, forbidden_sysctl
 from node.agent.containers import files
 from node.agent.containers.env import expand
 from node.agent.prober.worker import MAX_PARALLEL_PROBES, ProbeResult
@@ -253,3 +256,18 @@ def test_static_pods_outlast_a_bad_file_and_a_failing_disk(tmp_path: Path, monke
 def test_a_long_termination_message_keeps_its_end(tmp_path: Path) -> None:
     files.make_message_file(tmp_path, "main", 0).write_text("a" * 5000 + "the error")
     assert files.read_message(tmp_path, "main", 0) == "a" * 4087 + "the error"
+
+
+@pytest.mark.parametrize(
+    ("name", "spec", "admitted"),
+    [
+        ("net.core.somaxconn", {}, True),
+        ("kernel.msgmni", {}, True),
+        ("vm.overcommit_memory", {}, False),
+        ("net.core.somaxconn", {"hostNetwork": True}, False),
+    ],
+)
+def test_a_pod_of_compose_may_set_the_sysctls_that_are_confined_to_it(name, spec, admitted):
+    document = pod("p", securityContext=sysctl(name), **spec)
+    document["metadata"]["annotations"] = {like_docker.ANNOTATION: "{}"}
+    assert (not forbidden_sysctl(msgspec.convert(document, Pod), ())) is admitted

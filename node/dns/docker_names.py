@@ -14,6 +14,7 @@ from kybern.api.records.compose.docker_network import (
     DNS_SERVERS,
     DOCKER_DNS,
     HOST_GATEWAY_NAMES,
+    HOST_GATEWAY_SERVICE,
     MAX_DNS_SERVERS,
     RESOLVER_ADDRESS,
     STABLE_ADDRESSES,
@@ -62,7 +63,7 @@ class DockerNames:
         if placed is None:
             return None
         if ".".join(name) in names_in(placed.pod, HOST_GATEWAY_NAMES):
-            return _answer(name, kind, [self._node_address])
+            return _answer(name, kind, [self._host_gateway(placed)])
         qualified = name[-len(self._suffix) :] == self._suffix and len(name) > len(self._suffix)
         *relative, namespace = name[: -len(self._suffix)] if qualified else (*name, placed.pod.namespace)
         key = Key(namespace, ".".join(relative))
@@ -85,6 +86,14 @@ class DockerNames:
         chosen = names_in(placed.pod, DNS_SERVERS) if placed is not None else ()
         # These two lead back here.
         return [server for server in chosen if server not in (RESOLVER_ADDRESS, self._own_address)][:MAX_DNS_SERVERS]
+
+    def _host_gateway(self, client: PlacedPod) -> Address:
+        """The client's own node, unless its service on the host's network runs only on others."""
+        name = client.pod.metadata.annotations.get(HOST_GATEWAY_SERVICE)
+        slices = self._directory.slices(Key(client.pod.namespace, name)) if name else ()
+        written = (text for each in slices for endpoint in each.endpoints for text in endpoint.addresses)
+        hosts = [each for each in map(parse_any, written) if each and each.version == self._node_address.version]
+        return self._node_address if self._node_address in hosts else min(hosts, key=int, default=self._node_address)
 
     def _addresses_of_replica(self, pod: Key) -> Iterator[Address]:
         """A replica's name is that of its service with one or two further parts, such as web-0 or web-5d9c7-x2k4q."""

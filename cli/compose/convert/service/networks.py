@@ -134,8 +134,20 @@ def take_host_gateways(pod: PodBuilder) -> None:
     """Move the `host-gateway` entries of `extra_hosts` to an annotation. Only the pod's node knows that address."""
     entries = pod.fields.texts("extra_hosts")
     gateways = [entry for entry in entries if entry.endswith("=host-gateway")][: docker_network.MAX_NAMES]
-    if pod.building.project.services[pod.service].get("network_mode") in ("host", "none"):
+    services = pod.building.project.services
+    if services[pod.service].get("network_mode") in ("host", "none"):
         gateways = []
+    # A global service is on every node, so any address of a node leads to it.
+    on_host = [
+        name
+        for name, each in services.items()
+        if gateways and each.get("network_mode") == "host" and (each.get("deploy") or {}).get("mode") != "global"
+    ]
+    if on_host:
+        pod.annotations[docker_network.HOST_GATEWAY_SERVICE] = pod.building.labels[on_host[0]]
+    if len(on_host) > 1:
+        text = f"host-gateway is the server of {on_host[0]}; keep {', '.join(on_host)} together with `deploy.placement`"
+        pod.note("extra_hosts", text)
     if gateways:
         pod.annotations[docker_network.HOST_GATEWAY_NAMES] = ",".join(entry.partition("=")[0] for entry in gateways)
     pod.fields.put("extra_hosts", [entry for entry in entries if entry not in gateways])

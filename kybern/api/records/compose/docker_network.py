@@ -15,6 +15,9 @@ from kybern.api.types.base import Object
 DOCKER_DNS: Final = "kybern.io/docker-dns"
 # On a Pod with `DOCKER_DNS`: the names that resolve to the address of the pod's node.
 HOST_GATEWAY_NAMES: Final = "kybern.io/host-gateway-names"
+# On a Pod with `HOST_GATEWAY_NAMES`: a Service of its namespace whose pods are on the host's network. The names resolve
+# to a node that has such a pod, if there is one.
+HOST_GATEWAY_SERVICE: Final = "kybern.io/host-gateway-service"
 # On a Pod with `DOCKER_DNS`: the DNS servers for names outside the cluster, as addresses or names of Services.
 DNS_SERVERS: Final = "kybern.io/dns-servers"
 # On a headless Service: other Services, whose cluster IPs are the answer when a Pod with `DOCKER_DNS` looks up this

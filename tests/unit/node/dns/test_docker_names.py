@@ -8,7 +8,13 @@ import dnslib
 import pytest
 
 from kybern.api import resources, wellknown
-from kybern.api.records.compose.docker_network import DOCKER_DNS, HOST_GATEWAY_NAMES, SHARED_NETWORK, STABLE_ADDRESSES
+from kybern.api.records.compose.docker_network import (
+    DOCKER_DNS,
+    HOST_GATEWAY_NAMES,
+    HOST_GATEWAY_SERVICE,
+    SHARED_NETWORK,
+    STABLE_ADDRESSES,
+)
 from kybern.client import kinds
 from kybern.client.informer import Informers
 from kybern.clock import run_virtual
@@ -36,7 +42,7 @@ STABLE = "10.96.0.20"
         ("app", {FRONT: [STABLE], APP: [APP], ORDINARY: [], FOREIGN: []}),
         ("My_App.example", {FRONT: [STABLE], ORDINARY: []}),
         ("dnsrr", {FRONT: [APP]}),
-        ("host.docker.internal", {FRONT: [str(SETTINGS.address)], ORDINARY: []}),
+        ("host.docker.internal", {FRONT: [APP], FOREIGN: [str(SETTINGS.address)], ORDINARY: []}),
         ("www.example.org", {FRONT: ["192.0.2.1"]}),
         ("svc.cluster.local", {FRONT: []}),
     ],
@@ -58,6 +64,7 @@ def test_addresses_of_a_name_by_client(name: str, answers: dict[str, list[str]])
                 "annotations": {
                     DOCKER_DNS: str(address != ORDINARY).lower(),
                     HOST_GATEWAY_NAMES: "host.docker.internal",
+                    HOST_GATEWAY_SERVICE: "dnsrr",
                 },
             }
             world.client.put(

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from math import ceil, floor
 
+from kybern.api.records.compose import like_docker
 from kybern.api.types import Deployment, ReplicaSet
 from kybern.api.types.apps import RollingUpdate
 from master.controllers.workloads.deployments.revisions import DESIRED, MAX, Rollout, age_order, size_annotations
@@ -108,10 +109,13 @@ def shrink_old(current: Rollout) -> Sizes:
     new_missing = 0 if current.new is None else current.new.spec.replicas - available(current.new)
     spare = sum(s.spec.replicas for s in current.all) - min_available - new_missing
     sizes = {s.name: s.spec.replicas for s in current.old}
-    if spare <= 0 or not any(sizes.values()):
-        return ()
+    if like_docker.ANNOTATION in ((current.deployment.spec.template.get("metadata") or {}).get("annotations") or ()):
+        # A Compose service's port leads to all of its pods if none is healthy, so an old one that is not would answer
+        # beside the new release for ever.
+        sizes = {s.name: min(s.spec.replicas, s.status.ready_replicas) for s in current.old}
+        spare -= sum(s.spec.replicas - sizes[s.name] for s in current.old)
     for old in current.old:
-        dead = min(sizes[old.name] - available(old), spare)
+        dead = max(min(sizes[old.name] - available(old), spare), 0)
         sizes[old.name] -= dead
         spare -= dead
     # Unavailable pods are dealt with; only available ones above the minimum can still go.

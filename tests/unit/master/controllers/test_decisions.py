@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
+import msgspec
 import pytest
 
 from kybern.api.helpers import conditions
 from kybern.api.helpers.pods.tolerations import tolerates
+from kybern.api.records.compose import like_docker
 from kybern.api.types import (
     Condition,
     Deployment,
@@ -32,7 +34,7 @@ from master.controllers.nodes.eviction_rate import (
     EvictionRateLimiter,
     eviction_rate,
 )
-from master.controllers.workloads.deployments import revisions
+from master.controllers.workloads.deployments import revisions, scaling
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 GONE = Taint("node.kubernetes.io/unreachable", "", "NoExecute")
@@ -233,3 +235,15 @@ def test_last_transition_time_changes_only_with_the_status() -> None:
         "lastTransitionTime": "2026-01-01T00:01:00Z",
     }
     assert conditions.to_document(Condition("Ready"))["status"] == "Unknown"
+
+
+@pytest.mark.parametrize(("is_compose", "ready", "sizes"), [(True, 0, [0]), (True, 1, []), (False, 0, [])])
+def test_an_old_pod_of_compose_stays_beside_an_unhealthy_new_one_only_while_it_is_healthy(is_compose, ready, sizes):
+    def replica_set(name, ready):
+        status = {"replicas": 1, "readyReplicas": ready, "availableReplicas": ready}
+        return msgspec.convert({"metadata": {"name": name}, "spec": {"replicas": 1}, "status": status}, ReplicaSet)
+
+    spec = {"template": {"metadata": {"annotations": {like_docker.ANNOTATION: "{}"} if is_compose else {}}}}
+    deployment = msgspec.convert({"metadata": {"name": "web"}, "spec": spec}, Deployment)
+    rollout = revisions.Rollout(deployment, replica_set("new", 0), (replica_set("old", ready),))
+    assert [size for _, size in scaling.shrink_old(rollout)] == sizes

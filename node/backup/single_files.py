@@ -1,4 +1,4 @@
-"""Lists and writes single files of a volume that pods may be using. Everything here blocks, and raises OSError.
+"""Lists, writes and deletes single files of a volume that pods may be using. All here blocks, and raises OSError.
 
 `kybern compose up` uses these steps to bring a claim up to date with a small project folder. An uploaded file is
 collected under the name `INCOMING`, and is renamed once it is complete, so pods never see a part of it.
@@ -28,11 +28,19 @@ def digests(root: int) -> dict[str, str]:
 def write(root: int, file: pb.VolumeFile, piece: pb.ArchivePiece) -> None:
     """Write one piece of an uploaded file. After the last piece, verify the file and rename it into place.
 
+    A file without a digest is deleted instead.
+
     Raises:
         BackupError: when the path is not valid, pieces are missing, or the file to be replaced has changed.
     """
     if not small_folders.is_valid(file.path) or piece.offset + len(piece.data) > small_folders.MAX_BYTES:
         raise BackupError(f"{file.path!r} is not a path within the volume, or the file is too large")
+    if not file.digest:
+        _require_unchanged(root, file)
+        with suppress(FileNotFoundError):
+            os.unlink(file.path, dir_fd=root)
+            _sync_parents(root, file)
+        return
     if not piece.offset:
         with suppress(FileNotFoundError):
             os.unlink(INCOMING, dir_fd=root)
@@ -45,9 +53,17 @@ def write(root: int, file: pb.VolumeFile, piece: pb.ArchivePiece) -> None:
         _set_owner_and_mode(root, incoming, file)
         os.fsync(incoming)
     _make_parents(root, file)
+    _require_unchanged(root, file)
+    os.rename(INCOMING, file.path, src_dir_fd=root, dst_dir_fd=root)
+    _sync_parents(root, file)
+
+
+def _require_unchanged(root: int, file: pb.VolumeFile) -> None:
     if digest(root, file.path) not in (file.replaces, file.digest):
         raise BackupError(f"{file.path} has changed in the volume meanwhile")
-    os.rename(INCOMING, file.path, src_dir_fd=root, dst_dir_fd=root)
+
+
+def _sync_parents(root: int, file: pb.VolumeFile) -> None:
     for parent in PurePosixPath(file.path).parents:
         with opened(root, str(parent), os.O_DIRECTORY) as directory:
             os.fsync(directory)

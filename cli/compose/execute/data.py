@@ -105,13 +105,16 @@ class SendFiles(Operation):
     update: Update
 
     def describe(self) -> str:
-        return f"the volume {self.update.claim} would get {count(len(self.update.changes), 'file')}"
+        loss = f", and lose {len(self.update.deletions)}" if self.update.deletions else ""
+        return f"the volume {self.update.claim} would get {count(len(self.update.changes), 'file')}{loss}"
 
     def details(self) -> Sequence[str]:
-        return [f"{self.update.claim}/{path} would be copied" for path in self.update.changes]
+        deleted = [f"{self.update.claim}/{path} would be deleted" for path in sorted(self.update.deletions)]
+        return [*deleted, *(f"{self.update.claim}/{path} would be copied" for path in self.update.changes)]
 
     def summary(self) -> str:
-        return f"{count(len(self.update.changes), 'file')} copied into the volume {self.update.claim}"
+        loss = f", and {len(self.update.deletions)} deleted" if self.update.deletions else ""
+        return f"{count(len(self.update.changes), 'file')} copied into the volume {self.update.claim}{loss}"
 
     async def run(self, context: Context) -> None:
         await folder_sync.send_changes(context.client, self.update, context.output.line)

@@ -1,4 +1,4 @@
-"""Sends the changed files of a writable folder into its claim, and records them.
+"""Sends the changed files of a writable folder into its claim, deletes the removed ones, and records that.
 
 `observe/folder_changes.py` has decided which files are safe to send. Their digests are recorded in a Secret, also if a
 later file fails, so that the next deploy can tell the user's edits from a service's writes.
@@ -24,6 +24,8 @@ from kybern.errors import UserError
 from kybern.formats.tar import PIECE_BYTES
 from kybern.struct import replace
 
+_NO_FILE = {"digest": "", "uid": "0", "gid": "0", "mode": "0", "offset": "0", "last": "true"}
+
 
 async def send_changes(client: ProjectClient, update: Update, report: Callable[[str], object]) -> None:
     """Send the files, and record those that have arrived.
@@ -40,6 +42,11 @@ async def send_changes(client: ProjectClient, update: Update, report: Callable[[
     if update.converted is not None and not all(replaces for _, replaces in update.changes.values()):
         change = await handover.for_claim(client, update.converted, update.claim, update.folder, report)
     try:
+        for path, digest in sorted(update.deletions.items()):
+            query = {"namespace": client.namespace, "claim": update.claim, "path": path, "replaces": digest}
+            await client.api.ask("PUT", FILES_PATH, query | _NO_FILE, b"", "application/octet-stream")
+            del files[path]
+            report(f"{update.claim}/{path} deleted")
         for path, (version, replaces) in update.changes.items():
             try:
                 await _send(client, update, path, {"digest": version.digest, "replaces": replaces}, change)

@@ -3,14 +3,12 @@
 A folder *follows* this computer if its edits reach the claim. The invariant is that a deploy never overwrites or mixes
 with what a service has written: files of two databases in one folder would corrupt both.
 
-A Compose file does not say whether a service writes to a folder, so the claim's files decide. Once a service has added
-or changed a file there, the folder counts as data, and nothing more is sent. A service may also have written the files
-that the folder had when it was first copied, so such a claim gets only files that git tracks.
+The files that git tracks follow, and so do their deletions, except for a file that a service has changed too. Any
+other file may be data. It is sent only while no service has added or changed a file in the claim, and it is never
+deleted. A service may also have written the files that the folder had when it was first copied, so such a claim gets
+only files that git tracks, until the user gives `--mount PATH=follow`.
 
-With `--mount PATH=follow`, the user declares the folder to be code, beside which a service may write. It then keeps
-getting the edits of files that git tracks, except for a file that the service has changed too.
-
-A Secret for each claim records the files that were sent. No file is ever deleted from a claim.
+A Secret for each claim records the files that were sent.
 
 `observation.py` calls `plan_updates` before each plan, and `execute/folder_sync.py` sends the files. The decision
 compares three digests of each file: as it was last sent (`sent`), as this computer has it (`local`), and as the claim
@@ -24,7 +22,7 @@ import base64
 import dataclasses
 import os
 import socket
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -61,6 +59,8 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     digest: str
     size: int = 0
     changed: int = 0
+    # Whether git tracked the file. Git cannot say that of a deleted one, at least in a shallow clone.
+    is_tracked: bool = False
 
 
 class Sent(msgspec.Struct, frozen=True):
@@ -73,8 +73,6 @@ class Sent(msgspec.Struct, frozen=True):
     files: dict[str, Version]
     # Whether a service may have written some of these files, on this computer or in the cluster.
     may_be_data: bool = True
-    # Whether the user has given `--mount PATH=follow` for the folder.
-    is_code: bool = False
 
 
 @dataclass(frozen=True)
@@ -90,6 +88,8 @@ class Update:
     converted: ConvertedProject | None = field(default=None, compare=False, repr=False)
     # The files that the claim keeps, although the folder no longer has them.
     removed: Collection[str] = ()
+    # By path, the digest of each file to delete.
+    deletions: Mapping[str, str] = field(default_factory=dict)
 
 
 class NotFollowingError(Exception):
@@ -104,29 +104,15 @@ def record_name(project: str, claim: str) -> ObjectName:
     return "Secret", f"compose.{project}.sent.{claim}"
 
 
-def files_to_send(sent: Mapping[str, str], local: Mapping[str, str], stored: Mapping[str, str]) -> list[str]:
-    """Return the paths to send, given the digests by path of the last deploy, this computer and the claim. Pure.
-
-    A file that a service has only removed, as from an inbox, is not sent again.
-
-    Raises:
-        NotFollowingError: when a service has written to the claim.
-    """
-    if written := _written_by_services(sent, local, stored):
-        raise NotFollowingError(f"a service has written {several(written)} there")
-    return sorted(path for path, digest in local.items() if digest not in (sent.get(path), stored.get(path)))
-
-
 def _written_by_services(sent: Mapping[str, str], local: Mapping[str, str], stored: Mapping[str, str]) -> list[str]:
     return sorted(path for path, digest in stored.items() if digest not in ("", sent.get(path), local.get(path)))
 
 
-def edits_of_code(
-    sent: Mapping[str, str], local: Mapping[str, str], stored: Mapping[str, str]
-) -> tuple[list[str], list[str]]:
-    """Return the paths to send from a folder of code, and those that both the user and a service have changed. Pure.
+def edits(sent: Mapping[str, str], local: Mapping[str, str], stored: Mapping[str, str]) -> tuple[list[str], list[str]]:
+    """Return the paths to send, and those that both the user and a service have changed. Pure.
 
-    The arguments are as for `files_to_send`.
+    The arguments have the digests by path of the last deploy, this computer and the claim. A file that a service has
+    only removed, as from an inbox, is not sent again.
     """
     edited = sorted(path for path, digest in local.items() if digest not in (sent.get(path), stored.get(path)))
     conflicts = [path for path in edited if stored.get(path, "") not in ("", sent.get(path))]
@@ -160,7 +146,7 @@ async def plan_updates(
                 notes.append(Note("", "volumes", text, Weight.BLOCKS))
             else:
                 notes.append(Note("", "volumes", text, Weight.DATA))
-        if update.changes or update.sent != sent:
+        if update.changes or update.deletions or update.sent != sent:
             updates.append(dataclasses.replace(update, converted=converted))
     return updates, notes
 
@@ -232,42 +218,29 @@ async def _plan(
     earlier = None if is_new else sent
     before = earlier.files if earlier else {}
     local = await asyncio.to_thread(_read, folder.path, before)
-    if folder.choice == FOLLOW or (earlier and earlier.is_code):
-        may_be_data = folder.choice != FOLLOW and earlier is not None and earlier.may_be_data
-        code = Sent(checkout, before, may_be_data, is_code=True)
-        return await _plan_code(client, claim, folder, code, local, is_new=is_new)
-    if earlier is None:
-        may_be_data = not all(map(local_files.is_placeholder, await _untracked(folder, local)))
-    else:
-        may_be_data = earlier.may_be_data
-    if is_new or _digests(local) == _digests(before):
-        return Update(claim, folder.path, Sent(checkout, local, may_be_data)), []
-    stored = await client.api.get(FILES_PATH, {"namespace": client.namespace, "claim": claim})
-    try:
-        paths = files_to_send(_digests(before), _digests(local), stored)
-    except NotFollowingError as error:
-        raise NotFollowingError(f"{error}; {advice}") from None
-    # The claim has a file that no deploy has sent, and the folder has the same one. The user may have fetched a
-    # service's data from the claim.
-    may_be_data |= not stored.items() <= _digests(before).items()
-    if may_be_data and (untracked := await _untracked(folder, paths)):
-        raise NotFollowingError(f"it may hold a service's data, and git does not track {several(untracked)}; {advice}")
-    return await _sending(claim, folder, Sent(checkout, before, may_be_data), local, stored, paths)
+    tracked = await asyncio.to_thread(local_files.tracked_files, folder.path)
+    local = {path: replace(version, is_tracked=path in tracked) for path, version in local.items()}
+    came_with_data = not all(map(local_files.is_placeholder, local.keys() - tracked))
+    may_be_data = folder.choice != FOLLOW and (earlier.may_be_data if earlier else came_with_data)
+    return await _compare(client, claim, folder, Sent(checkout, before, may_be_data), local, is_new=is_new)
 
 
-async def _plan_code(
+async def _compare(
     client: ProjectClient, claim: str, folder: DataFolder, sent: Sent, local: dict[str, Version], *, is_new: bool
 ) -> tuple[Update, list[str]]:
-    """Return the update and the warnings for a folder that the user has declared to be code."""
+    """Return the update and the warnings for a folder that its claim follows."""
     if is_new or _digests(local) == _digests(sent.files):
         return Update(claim, folder.path, replace(sent, files=local)), []
     stored = await client.api.get(FILES_PATH, {"namespace": client.namespace, "claim": claim})
     before, own = _digests(sent.files), _digests(local)
-    paths, held = edits_of_code(before, own, stored)
+    paths, held = edits(before, own, stored)
+    # The claim has a file that no deploy has sent. The user may have fetched it, so it is data on this computer too.
     if folder.choice != FOLLOW and not stored.items() <= before.items():
         sent = replace(sent, may_be_data=True)
-    if sent.may_be_data or _written_by_services(before, own, stored):
-        held += await _untracked(folder, paths)
+    is_written = bool(_written_by_services(before, own, stored))
+    is_in_doubt = sent.may_be_data and not is_written
+    if sent.may_be_data or is_written:
+        held += [path for path in paths if not local[path].is_tracked]
     # The record keeps the old version of a file that is held back, so that each deploy warns until both sides agree.
     settled = {path: version for path, version in local.items() if path not in held}
     update, texts = await _sending(claim, folder, sent, settled, stored, [p for p in paths if p not in held], held)
@@ -275,7 +248,8 @@ async def _plan_code(
         here, there = f"{folder.shown}/{held[0]}", f"{folder.service}:{folder.target.rstrip('/')}/{held[0]}"
         problem = f"your changes to {several(held)} in {folder.shown} do not reach the volume {claim}"
         command = command_line("kybern", "compose", "cp", here, there)
-        texts.append(f"{problem}, because they may be a service's data. To replace a file there: `{command}`")
+        advice = f" For configuration or code, --mount {folder.shown}={FOLLOW} changes that." if is_in_doubt else ""
+        texts.append(f"{problem}, because they may be a service's data.{advice} To replace a file there: `{command}`")
     return update, texts
 
 
@@ -293,9 +267,13 @@ async def _sending(
     files = {path: version for path, version in sent.files.items() if path in stored}
     files |= {path: version for path, version in local.items() if path not in paths}
     changes = {path: (local[path], stored.get(path, "")) for path in paths}
-    left = sorted(files.keys() - {*local, *held})
+    gone = files.keys() - {*local, *held}
+    # A folder that is missing as a whole was not emptied by its user.
+    known = gone if await asyncio.to_thread(folder.path.is_dir) else ()
+    deletions = {path: stored[path] for path in known if files[path].is_tracked and files[path].digest == stored[path]}
+    left = sorted(gone - deletions.keys())
     texts = [f"the volume {claim} keeps {several(left)}, which {folder.shown} no longer has"] if left else []
-    return Update(claim, folder.path, replace(sent, files=files), changes, removed=left), texts
+    return Update(claim, folder.path, replace(sent, files=files), changes, removed=left, deletions=deletions), texts
 
 
 def _has_files(folder: Path) -> bool:
@@ -303,10 +281,6 @@ def _has_files(folder: Path) -> bool:
         return folder.is_dir() and local_files.has_content(folder)
     except OSError:
         return False
-
-
-async def _untracked(folder: DataFolder, paths: Iterable[str]) -> list[str]:
-    return sorted(set(paths) - await asyncio.to_thread(local_files.tracked_files, folder.path))
 
 
 def _digests(files: Mapping[str, Version]) -> dict[str, str]:

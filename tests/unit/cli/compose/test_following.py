@@ -6,6 +6,7 @@ import shutil
 import socket
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -15,6 +16,7 @@ from cli.compose.cluster.state import State
 from cli.compose.convert.storage import local_files
 from cli.compose.execute import folder_sync
 from cli.compose.observe import folder_changes
+from kybern.backups.errors import BackupError
 from kybern.formats.small_folders import opened
 from kybern.formats.tar import PIECE_BYTES
 from master.rest.volume_files import _Writing
@@ -184,3 +186,40 @@ async def test_no_data_says_that_it_holds_an_edit_back_and_does_not_cancel_follo
     assert "--no-data holds them back" in await cluster.follow(with_data=False)
     assert not await cluster.follow("follow", with_data=False)
     assert (cluster.volume / "edited").read_text() == "new"
+
+
+@pytest.fixture
+async def site(tmp_path, monkeypatch):
+    """A folder that needs no option, of which git tracks all but `upload`."""
+    site, names = Cluster(tmp_path), ("index", "dump", "edited-there", "upload")
+    monkeypatch.setattr(local_files, "tracked_files", lambda folder: {each.name for each in folder.glob("[ide]*")})
+    write(site.local, *names)
+    write(site.volume, *names)
+    await site.follow()
+    write(site.volume, "page.cache", "edited-there", content="theirs")
+    return site
+
+
+async def test_tracked_files_follow_beside_a_cache_and_go_when_they_are_deleted(site):
+    write(site.local, "index", content="new")
+    for name in ("dump", "edited-there", "upload"):
+        (site.local / name).unlink()
+    assert "keeps edited-there and upload" in await site.follow()
+    assert sorted(await site.get()) == ["edited-there", "index", "page.cache", "upload"]
+    assert (site.volume / "index").read_text() == "new"
+
+
+async def test_a_missing_folder_deletes_nothing(site):
+    shutil.rmtree(site.local)
+    await site.follow()
+    assert len(await site.get()) == 5
+
+
+async def test_a_file_that_a_service_writes_just_before_its_deletion_stays(site, monkeypatch):
+    (site.local / "dump").unlink()
+    listed = await site.get()
+    write(site.volume, "dump", content="rows")
+    monkeypatch.setattr(site, "get", AsyncMock(return_value=listed))
+    with pytest.raises(BackupError, match="has changed in the volume meanwhile"):
+        await site.follow()
+    assert (site.volume / "dump").read_text() == "rows"

@@ -46,7 +46,7 @@ SUBCOMMANDS = {
         "stop": ("compose", "stop"),
         "start": ("compose", "start"),
         "restart": ("compose", "restart"),
-        "scale": ("compose_up", "scale_services"),
+        "scale": ("compose", "scale_services"),
         "wait": ("compose_scripts", "wait"),
         "port": ("compose_scripts", "port"),
         "images": ("compose_scripts", "images"),

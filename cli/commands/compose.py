@@ -190,6 +190,24 @@ def restart(
     _change(selection, name, lambda verbs: verbs.restart(scope, timeout, dependents=not no_deps))
 
 
+def scale_services(
+    ctx: typer.Context,
+    numbers: Annotated[list[str], typer.Argument(metavar="SERVICE=REPLICAS...", help="A service and its new size.")],
+    # No other service changes in any case.
+    _no_deps: Annotated[bool, typer.Option("--no-deps", hidden=True)] = False,
+) -> None:
+    """Give services a number of containers, until the next `up`.
+
+    It applies no edit, and replaces no container.
+    """
+    if wrong := [word for word in numbers if not word.partition("=")[2].isdecimal()]:
+        raise UserError(f"name each service as SERVICE=REPLICAS, not as {wrong[0]!r}")
+    wanted = {service: int(number) for service, _, number in (word.partition("=") for word in numbers)}
+    selection = selection_of(ctx)
+    name, scope = selection.scope(list(wanted))
+    _change(selection, name, lambda verbs: verbs.scale(wanted, scope.project))
+
+
 def _change(
     selection: Selection, name: str, verb: Callable[[Lifecycle], Awaitable[None]], timeout: float = 300.0
 ) -> None:

@@ -258,20 +258,6 @@ def _attached(
     return [name for name in shown if name not in left_out]
 
 
-def scale_services(
-    ctx: typer.Context,
-    numbers: Annotated[list[str], typer.Argument(metavar="SERVICE=REPLICAS...", help="A service and its new size.")],
-    no_deps: NoDepsOption = False,
-) -> None:
-    """Give services a number of containers, until the next `up`.
-
-    It does what `up -d --scale` does for these services.
-    """
-    if wrong := [word for word in numbers if not word.partition("=")[2].isdecimal()]:
-        raise UserError(f"name each service as SERVICE=REPLICAS, not as {wrong[0]!r}")
-    up(ctx, [word.partition("=")[0] for word in numbers], detach=True, scale=numbers, no_deps=no_deps)
-
-
 def pull_images(
     ctx: typer.Context,
     services: ServicesArgument = None,

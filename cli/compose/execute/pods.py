@@ -16,6 +16,7 @@ from cli.shared import writers
 from kybern.api.errors import Reason, StatusError
 from kybern.claims.users import pods_of
 from kybern.errors import UserError
+from kybern.formatting import count
 
 # A container without a health check is ready as soon as it runs, even if it crashes a moment later. So a steady wait
 # requires it to stay ready for this many seconds.
@@ -84,6 +85,22 @@ class Start(Operation):
             raise deleted from error
         if not self.is_silent:
             context.output.line(self.summary())
+
+
+@dataclass(frozen=True)
+class Scale(Operation):
+    """Gives a workload a number of replicas. The next `up` takes the file's again, so this is no deploy."""
+
+    workload: Document
+    replicas: int
+    effect = Effect.RECORD
+
+    def describe(self) -> str:
+        return f"{format_name(name_of(self.workload))} would have {count(self.replicas, 'container')}"
+
+    async def run(self, context: Context) -> None:
+        await writers.start(context.client.api, self.workload, self.replicas)
+        context.output.line(f"{format_name(name_of(self.workload))} scaled to {self.replicas}")
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,6 @@
-"""Plans `stop`, `start` and `restart`, and the stops and starts within other plans.
+"""Plans `stop`, `start`, `restart` and `scale`, and the stops and starts within other plans.
 
-`verbs/lifecycle.py` calls the first three functions, which work on the workloads that the cluster has and apply no
+`verbs/lifecycle.py` calls the first four functions, which work on the workloads that the cluster has and apply no
 edit of the Compose file. A service stops before those that it depends on, and starts after them. A workload has *ended*
 if it is a Job that has completed or failed, or a service that has done its work and exited. Such a workload runs again
 only if the command names it.
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
+from cli.compose import naming
 from cli.compose.cluster import shutdown
 from cli.compose.cluster.objects import (
     CLAIM,
@@ -19,10 +20,12 @@ from cli.compose.cluster.objects import (
     name_of,
     replicas_of,
     service_of,
+    services_of,
 )
 from cli.compose.cluster.rollout import pending
 from cli.compose.cluster.state import State
 from cli.compose.convert.conversion import COMPLETED, HEALTHY, STARTED
+from cli.compose.convert.service import anonymous
 from cli.compose.draft.same_service import is_legacy
 from cli.compose.execute.base import Operation, Plan, Tell
 from cli.compose.execute.objects import Apply, AwaitGone, Delete, Mark
@@ -33,6 +36,7 @@ from cli.compose.execute.pods import (
     EndOneOffs,
     ReplaceFinishedPods,
     RequireStopped,
+    Scale,
     Start,
     Stop,
 )
@@ -46,7 +50,7 @@ from cli.shared.reporting import warning
 from cli.shared.writers import is_stopped, replicas_before
 from kybern.api.records.compose import finished_pods
 from kybern.api.records.import_marks import MOVED_OUT, RENAMED_TO
-from kybern.claims.users import has_ended
+from kybern.claims.users import claims_of, has_ended
 from kybern.errors import UserError
 from kybern.formatting import several
 
@@ -92,6 +96,35 @@ def plan_restart(
     if copied := [name for name, places in mounts if any(place.kind is Kind.FILES for place in places.values())]:
         operations.tell(f"The mounted files of {several(copied)} are copies; `kybern compose up -d` renews them.")
     return Plan(operations.all)
+
+
+def plan_scale(state: State, numbers: Mapping[str, int], moved: Collection[str]) -> Plan:
+    """Plan to give services these numbers of containers. `moved` is as for `plan_start`. Raises UserError."""
+    present = {service: each for each in state.workloads for service in services_of(each)}
+    for service, number in numbers.items():
+        if why := _needs_the_file(present.get(naming.label(service)), number, state):
+            hint = f"`kybern compose up -d --scale {service}={number} {service}` applies its part of the file"
+            raise UserError(f"nothing was changed, because {service} {why}", hint)
+    wanted = {name_of(present[naming.label(service)]): number for service, number in numbers.items()}
+    growing = [name for name, number in wanted.items() if number > (replicas_of(state.owned[name]) or 0)]
+    operations = [*_before_new_pods(state, growing, moved), *_accept_stale_claims(state, growing)]
+    operations += (Scale("", state.owned[name], number) for name, number in wanted.items())
+    return Plan([*operations, AwaitStarted("", growing)] if growing else operations)
+
+
+def _needs_the_file(workload: Document | None, number: int, state: State) -> str:
+    """Return why a workload cannot simply get this number of replicas, or ""."""
+    if workload is None:
+        return "has no container"
+    if (replicas := replicas_of(workload)) is None:
+        return "is a task" if workload["kind"] == "Job" else "runs on every node"
+    if number <= max(replicas, replicas_before(workload) or 0, 1):
+        return ""
+    if len(services_of(workload)) > 1:
+        return "shares its network with another service"
+    claims = claims_of(workload["spec"]["template"]["spec"])
+    has_own = any(anonymous.is_own(name_of(workload)[1], claim, state.record.volumes) for claim in claims)
+    return "needs a new volume for each container" if has_own or "volumeClaimTemplates" in workload["spec"] else ""
 
 
 def stop_in_order(cause: str, state: State, names: Collection[ObjectName], grace: int | None) -> Iterator[Operation]:
@@ -152,12 +185,16 @@ def _before_new_pods(state: State, names: Collection[ObjectName], moved: Collect
         yield from rollback_point.back_up(project, services, state, is_required=False)
 
 
-def _start(
-    state: State, names: Collection[ObjectName], again: Collection[ObjectName], *, is_restart: bool
-) -> Iterator[Operation]:
+def _accept_stale_claims(state: State, names: Collection[ObjectName]) -> Iterator[Operation]:
     if stale := moved_out.stale_claims(state, [state.owned[name] for name in names]):
         yield Tell("", warning(moved_out.warning(state, stale)))
         yield from forget_move_out(stale)
+
+
+def _start(
+    state: State, names: Collection[ObjectName], again: Collection[ObjectName], *, is_restart: bool
+) -> Iterator[Operation]:
+    yield from _accept_stale_claims(state, names)
     after = shutdown.dependencies(state)
     groups = reversed(shutdown.in_stop_order(names, after))
     for number, name in ((number, name) for number, group in enumerate(groups) for name in group):

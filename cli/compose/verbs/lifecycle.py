@@ -1,4 +1,4 @@
-"""`stop`, `start`, `restart`, `rm` and `down`. All raise StatusError and UserError.
+"""`stop`, `start`, `restart`, `scale`, `rm` and `down`. All raise StatusError and UserError.
 
 Each method takes the project's lock through a `Session`, checks that the Compose file is not that of another project
 with the same name, reads the project's objects, and runs a plan from `plan/lifecycle.py` or `plan/down.py`. A `Scope`
@@ -24,7 +24,7 @@ from cli.compose.ownership import is_applied
 from cli.compose.plan import deletions
 from cli.compose.plan.down import DownOptions, plan_down, plan_removal
 from cli.compose.plan.guards import deleted_claims
-from cli.compose.plan.lifecycle import plan_restart, plan_start, plan_stop
+from cli.compose.plan.lifecycle import plan_restart, plan_scale, plan_start, plan_stop
 from cli.compose.verbs import service_selection
 from cli.compose.verbs.namesakes import check_origin
 from cli.compose.verbs.scope import Scope
@@ -83,6 +83,15 @@ class Lifecycle:
             moved = await cluster_images.moved_tags(session.client, state.workloads)
             plan = plan_restart(state, names, names if scope.names else (), moved, grace)
             await session.execute(plan, state, is_last=True)
+
+    async def scale(self, numbers: Mapping[str, int], project: Project | None = None) -> None:
+        """Give services these numbers of containers, until the next `up`."""
+        # The lock names a verb of the history, in which `scale` has no place.
+        session = self._session(Scope(list(numbers), project).command("start"))
+        async with session.reading(read_state) as state:
+            await check_origin(session, project)
+            moved = await cluster_images.moved_tags(session.client, state.workloads)
+            await session.execute(plan_scale(state, numbers, moved), state, is_last=True)
 
     async def down(
         self, scope: Scope, *, volumes: bool, orphans: bool, grace: int | None = None, all_data: bool = False

@@ -211,7 +211,9 @@ def _displaced(change: _Change) -> Iterator[Note]:
     for old in (user for user in change.before if user.writes and locate(change.facts, user.claim).has_volume):
         service = change.service_of(old)
         paths = [user.path for user in change.after if (user.container, user.claim) == (service, old.claim)]
-        for new in (user for user in change.gained(service) if paths and user.writes and user.path == old.path):
+        # A further replica has a claim of its own at the same path, which displaces nothing.
+        has_moved = bool(paths) and old.path not in paths
+        for new in (user for user in change.gained(service) if has_moved and user.writes and user.path == old.path):
             text = f"{old.path} would get the claim {new.claim}, while its data in {old.claim} moves to {paths[0]}"
             way_out = f"The earlier path keeps it; --leave-behind {old.claim} makes the change, and deletes nothing"
             yield _note(service, text, way_out, allowed=old.claim in change.consent.leave_behind)

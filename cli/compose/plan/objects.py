@@ -34,7 +34,7 @@ from cli.compose.observe import added_by_hand
 from cli.compose.observe.dry_runs import Action, Step
 from cli.compose.observe.observation import Goal, Observed
 from cli.compose.ownership import COPY, ROLE, Document
-from cli.compose.plan import lifecycle, routes
+from cli.compose.plan import changes, lifecycle, routes
 from cli.compose.plan.guards.demands import Demands
 from cli.shared.reporting import Detail, Notice, Unchanged, warning
 from cli.shared.writers import is_stopped, replicas_before
@@ -45,7 +45,7 @@ _CAUSES = {
     Action.CREATE: "it is missing",
     Action.CHANGE: "it differs",
     Action.REPLACE: "it cannot be changed in place",
-    Action.RUN_AGAIN: "it has failed, or the command asks for it",
+    Action.RUN_AGAIN: "it has ended",
     Action.RECREATE: "the command asks for new pods",
 }
 _MAX_UNCHANGED_LINES = 5
@@ -77,6 +77,7 @@ def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry
     for gain in demands.gains:
         # A gain is a site, port or network through which more clients can reach a service than before.
         yield Tell("", Notice(f"{gain.way.workload} is now {gain}"), f"{gain.way.workload} would be {gain}")
+    yield from (Tell("", Notice(line)) for line in changes.of_ports(goal.converted, goal.state, removals.outdated))
     yield from lifecycle.forget_move_out(demands.stale_claims)
     for name in removals.unlabelled:
         yield Mark("old pods may still need it", name, "labels", {ROLE: COPY})
@@ -203,6 +204,8 @@ def _workloads(goal: Goal, demands: Demands, previous: Entry) -> Iterator[Operat
             continue
         present = goal.state.owned.get(name)
         document = cluster_images.keeping_images(workload.document, present, previous_images)
+        if demands.steps[name].changes:
+            yield from (Tell("", Notice(line)) for line in changes.of_variables(document, goal.converted, goal.state))
         yield from _apply(document, goal, demands, f"workloads after {sorted(workload.after)}")
         if present is not None and has_ended(present) and not demands.steps[name].changes and name[0] != "Job":
             yield Tell("", f"{name[1]} has finished; `kybern compose up -d {name[1]}` runs it again")

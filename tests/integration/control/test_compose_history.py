@@ -55,7 +55,7 @@ def commit_in(folder):
 async def test_deploys_are_listed_without_values_and_a_rollback_names_one(shop, typed):
     assert "cpuset" in (await typed("up --wait", 1)).err
     commit = commit_in(shop.folder)
-    assert await typed("up -d", 2) == ("web changed\n", "")
+    assert await typed("up -d", 2) == ("web: variables: PASSWORD changes, X changes\nweb changed\n", "")
     assert "cpuset" in (await typed("up -d --all-notes")).err
     await typed("up -d", 3)
     assert "it can name 1, 2, 3" in (await typed("up --rollback --to 9", code=1)).err

@@ -75,3 +75,13 @@ async def test_a_rollback_keeps_a_password_that_had_only_lacked_a_value(shop: Sh
         await shop.apply(f"restart: always, environment: {{MODE: a, PASSWORD: {password}}}")
     await shop.roll_back()
     assert values(shop, container(shop)) == {"MODE": "a", "PASSWORD": "made-up"}
+
+
+async def test_up_names_each_variable_and_port_that_changes_and_no_value(shop: Shop) -> None:
+    await shop.apply("ports: ['8001:80', '8002:80'], environment: {SMTP: mail.example, SAME: a, GONE: b}")
+    await shop.apply("ports: ['8002:80'], environment: {SMTP: localhost, SAME: a, NEW: ''}")
+    assert "db: variables: SMTP changes, NEW is added, GONE is removed" in shop.said
+    assert "db: port 8001/tcp is no longer published" in shop.said
+    assert "mail.example" not in shop.said
+    await shop.apply("ports: ['8002:80'], environment: {SMTP: localhost, SAME: a, NEW: ''}, command: other")
+    assert "db: " not in shop.said

@@ -79,6 +79,16 @@ before-0.7:
     do: upgrade `kybern` there too. The next `up` then salts the hashes of the sites' passwords
     else: they refuse a project whose variables this version has applied
     check: [compose]
+  - id: compose-tasks-run-once
+    if: a Compose service without `restart` that has no port and no health check, and must come back after a crash
+    do: 'give it `restart: unless-stopped`'
+    else: from its next change on, it [stays down](../compose.md#servers-and-tasks), as under Docker
+    ask: [compose]
+  - id: compose-tasks-run-at-each-up
+    if: a Compose task that must not run twice, such as an import
+    do: 'give it `profiles: [once]`, and take it out of `depends_on`'
+    else: '[each `up` runs it](../compose.md#up), as under Docker: at once if a service waits for it, and else from its next change on'
+    ask: [compose]
   - id: imports-stop-for-unknown-classes
     if: a script that imports namespaces whose storage or Ingress classes the target lacks
     do: give it `--storage-class OLD=NEW` and `--ingress-class OLD=NEW`

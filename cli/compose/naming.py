@@ -19,6 +19,8 @@ NETWORK = docker_network.NETWORK
 ALIAS = "alias.compose.kybern.io/"
 # A pod's annotation with the seconds of `healthcheck.start_period`, during which `ps` does not call it unhealthy.
 START_PERIOD = "compose.kybern.io/start-period"
+# On a task's pods: each `up` runs the task again.
+RUNS_AT_UP = "compose.kybern.io/runs-at-up"
 # Digest of the files and variables a pod uses, so that it is replaced when they change.
 CONTENTS = "compose.kybern.io/contents"
 # Ends the name of a config's Secret, because a secret of the file may have the config's name.

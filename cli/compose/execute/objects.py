@@ -61,7 +61,8 @@ class Apply(Operation):
         else:
             await client.apply(self.document, force=self.force)
         kind, name = name_of(self.document)
-        if self.step.action is Action.RECREATE:
+        # A stopped workload gets new pods from the apply. A second change could make a task run twice.
+        if self.step.action is Action.RECREATE and not self.step.starts:
             template = {"metadata": {"annotations": {_RESTARTED_AT: datetime.now(UTC).isoformat()}}}
             await client.api.patch(RESOURCES[kind], name, {"spec": {"template": template}}, client.namespace)
         if kind != "Namespace":

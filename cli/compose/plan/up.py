@@ -135,6 +135,7 @@ def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp])
     if goal.scope.idle:
         return bool(demands.changed_workloads)
     changed = {name for name, step in demands.steps.items() if step.changes} - goal.converted.rehashed
+    changed.difference_update(demands.repeated)
     changed -= {name_of(each) for each in goal.converted.shared if _only_switches_maintenance(each, goal.state)}
     current = goal.state.history.current
     is_edited = any(name not in stamps or stamps[name].source != old.source for name, old in current.stamps.items())
@@ -199,7 +200,7 @@ def copy_data(operations: Operations, goal: Goal, seen: Observed, final: Record)
     if goal.state.saved is not None:
         operations.add(ForgetSavedRecord("the namespace has it again"))
     for update in seen.updates:
-        if update.changes:
+        if update.changes or update.deletions:
             operations.add(SendFiles("changed on this computer", update))
         else:
             operations.add(NoteFiles("to tell later changes", update))

@@ -166,7 +166,7 @@ def _state_of(pod: Pod, status: ContainerStatus) -> str:
         return "exited"
     if ended is not None:
         is_final = pod.spec.restart_policy != "Always" or finished_pods.is_final(
-            pod.metadata.annotations, ended.exit_code
+            pod.metadata.annotations, ended.exit_code, status.restart_count
         )
         is_retried = pod.spec.restart_policy == "OnFailure" and ended.exit_code != 0
         return "exited" if is_final and not is_retried else "restarting"

@@ -19,7 +19,7 @@ def make_job(project: Project, name: str) -> Project:
     if len(in_its_pod) > 1 or not isinstance(deploy, dict) or str(deploy.get("mode")).startswith("global"):
         return project
     deploy = {key: value for key, value in deploy.items() if key != "update_config"}
-    # `restart` stays, because it tells which of the service's dependents are setup tasks. The policy takes precedence.
+    # This policy takes precedence over `restart`.
     deploy |= {"mode": "replicated-job", "restart_policy": {"condition": "none"}}
     service = {**project.services[name], "deploy": deploy}
     return replace(project, services={**project.services, name: service})

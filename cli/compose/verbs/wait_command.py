@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from contextlib import suppress
 
 from cli.compose import naming
-from cli.compose.cluster.objects import RESOURCES, WORKLOADS, ProjectClient, name_of
+from cli.compose.cluster.objects import ProjectClient
 from cli.compose.notes import Output
 from cli.compose.verbs.attached import TERMINATED
 from cli.compose.verbs.containers import Container, containers, outdated_pods
 from cli.compose.verbs.scope import Scope
 from cli.shared import waiting
 from cli.shared.reporting import warning
-from kybern.api.errors import StatusError
 from kybern.api.records.compose import finished_pods
 from kybern.document import Document
 from kybern.errors import UserError
@@ -24,7 +22,7 @@ class Exits:
     """Collects the first exit code of each container of some services. Pure.
 
     The services in `run_once` have no `restart`. Docker would have left them down after a failure, while Kybern may
-    have restarted them before this command began. That failure counts, or tests could pass at their second run.
+    have restarted a server before this command began. That failure counts, or tests could pass at their second run.
     """
 
     def __init__(self, services: Collection[str], run_once: Collection[str]) -> None:
@@ -79,33 +77,12 @@ async def wait_for_exits(client: ProjectClient, scope: Scope, output: Output) ->
     services = {each.service for each in found if each.service in named and not each.one_off and not _is_stopped(each)}
     if not services:
         raise UserError(f"no container of {several(scope.names)} runs", "`kybern compose up -d` starts the services")
-    exits, asked = Exits(services, run_once), set[str]()
-    # The restart of tasks is turned off during the wait, so that a failed one is not run again. Servers are left out,
-    # because they would stay without restarts if this command is killed or loses its connection.
-    workloads = await client.labelled(*WORKLOADS)
-    servers = {
-        name_of(each)[1] for each in workloads if finished_pods.SERVES in each["metadata"].get("annotations", {})
-    }
-    tasks = (services & run_once) - servers
-
-    outdated = await outdated_pods(client)
+    exits, outdated = Exits(services, run_once), await outdated_pods(client)
 
     async def look() -> bool:
-        found = [each for each in await containers(client) if each.name not in outdated]
-        for each in found:
-            may_finish = (
-                each.annotations.get(finished_pods.RESTART) == finished_pods.ON_FAILURE and each.name != each.service
-            )
-            if may_finish and each.service in tasks and not each.one_off and each.name not in asked:
-                asked.add(each.name)
-                await _set_restart(client, each.name, finished_pods.NEVER)
-        return exits.note(found)
+        return exits.note([each for each in await containers(client) if each.name not in outdated])
 
-    try:
-        await waiting.until(look, client.watching_all("Pod"), every=1)
-    finally:
-        for pod in asked - {name for _, name in exits.codes}:
-            await _set_restart(client, pod, finished_pods.ON_FAILURE)
+    await waiting.until(look, client.watching_all("Pod"), every=1)
     for service in sorted(exits.repeated):
         output.line(warning(f'{service} had failed and was restarted before `wait`; `restart: "no"` runs it only once'))
     return {name: code for (_, name), code in exits.codes.items()}
@@ -117,10 +94,3 @@ def _has_policy(service: Document) -> bool:
 
 def _is_stopped(container: Container) -> bool:
     return container.state == "exited" and container.created_at is None
-
-
-async def _set_restart(client: ProjectClient, pod: str, policy: str) -> None:
-    """Set a pod's restart annotation. A refusal is ignored, because `Exits` keeps the first exit code anyway."""
-    patch = {"metadata": {"annotations": {finished_pods.RESTART: policy}}}
-    with suppress(StatusError):
-        await client.api.patch(RESOURCES["Pod"], pod, patch, client.namespace, manager="kybern")

@@ -87,7 +87,8 @@ def _ran_long(ended: StateTerminated) -> bool:
 def _counts(world: ClusterState, pod: Pod, status: ContainerStatus, ended: StateTerminated) -> bool:
     """Whether a termination is a problem, as opposed to expected or long past."""
     if status.state.terminated is not None:
-        may_finish = pod.finished or finished_pods.is_final(pod.metadata.annotations, ended.exit_code)
+        is_final = finished_pods.is_final(pod.metadata.annotations, ended.exit_code, status.restart_count)
+        may_finish = pod.finished or is_final
         return ended.exit_code != 0 or (pod.spec.restart_policy == "Always" and not may_finish)
     if status.state.waiting is not None:
         return True

@@ -26,7 +26,7 @@ def stays_ended(facts: PodFacts, container: Container | None) -> bool:
         and container is facts.current(container.name)
         and any(spec.name == container.name for spec in facts.pod.spec.containers)
         and not container.labels.get(STOPPED_LABEL)
-        and is_final(facts.pod.metadata.annotations, container.exit_code)
+        and is_final(facts.pod.metadata.annotations, container.exit_code, container.attempt)
     )
 
 

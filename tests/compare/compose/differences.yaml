@@ -8,12 +8,21 @@
 #   endless:  the service is restarted for ever
 #   diverges: the service now has other runs on the two sides, which explains what depends on them (verdict.py)
 
-- subject: No `restart:`
+- subject: No `restart:` for a [server](../compose.md#servers-and-tasks)
   compose: A container that exits stays down.
   kybern: It is restarted until it exits with 0.
   line: '^crash\.\w+\.starts: 1 != 0'
   service: '^(?!.*"restart(": "|_policy))'
   diverges: true
+
+- subject: '`restart: "no"` or `on-failure` for services that [share a network](../compose.md#sharing-a-network)'
+  compose: As written.
+  kybern: They are restarted after every exit. The apply says so.
+  line: '^((up|return)\.\w+\.starts: ([2-9] != 1|[3-9] != 2)|crash\.\w+\.starts: 1 != 0)'
+  service: 'EXIT|"restart": "no"'
+  project: '"network_mode": "service:'
+  diverges: true
+  endless: true
 
 - subject: A changed dependency of `run`
   compose: It is replaced.
@@ -47,37 +56,6 @@
   kybern: Every start begins with the image's files.
   line: 'sees\.seeded\.runs:'
   service: '^(?!.*/seeded)'
-
-- subject: '`restart: "no"` or `on-failure` for a service that [serves others](../compose.md#servers-and-tasks)'
-  compose: As written.
-  kybern: It is restarted until it exits with 0. The apply says so.
-  line: '^(up|return)\.\w+\.starts: ([2-9] != 1|[3-9] != 2)'
-  service: '^(?=.*EXIT).*("ports"|"expose"|service:)'
-  diverges: true
-  endless: true
-
-- subject: '`restart: "no"` or `on-failure` for a service that [serves others](../compose.md#servers-and-tasks)'
-  compose: As written.
-  kybern: It is restarted until it exits with 0. The apply says so.
-  line: '^crash\.\w+\.starts: 1 != 0'
-  service: '^(?=.*"restart": "no").*("ports"|"expose"|service:)'
-  diverges: true
-
-- subject: '`restart: "no"` or `on-failure` for a service that [serves others](../compose.md#servers-and-tasks)'
-  compose: As written.
-  kybern: It is restarted until it exits with 0. The apply says so.
-  line: '^crash\.alpha\.starts: 1 != 0'
-  service: '"restart": "no"'
-  project: '"depends_on": \{"alpha"|"links"|volumes_from|"service:'
-  diverges: true
-
-- subject: A service that has completed
-  compose: Each `up` runs it again.
-  kybern: It runs again only when it has changed, or you name it.
-  line: '^(edit|again)\.\w+\.starts: 0 != 1'
-  unchanged: true
-  diverges: true
-  service: '"EXIT": "0"|^\{\}$'
 
 - subject: Anonymous volumes after `down`
   compose: The next `up` makes new ones.

@@ -48,8 +48,26 @@ async def finish(shop: Shop) -> None:
         pass
 
 
-async def test_a_finished_task_runs_again_only_if_it_is_named_or_edited(shop: Shop) -> None:
-    await shop.apply("")
+async def test_each_up_runs_the_tasks_and_a_rollback_does_not(shop):
+    async def runs_again(command):
+        job = await shop.complete("migrate")
+        await command
+        return shop.read(RESOURCES["Job"], "migrate")["metadata"]["uid"] != job["metadata"]["uid"]
+
+    rest = "  migrate: {image: b, restart: 'no'}\n  web: {image: c, restart: always, command: '%s'}"
+    await shop.apply("", rest % "old")
+    await finish(shop)
+    assert await runs_again(shop.apply("", rest % "old"))
+    assert db(shop)["spec"]["replicas"] == 1
+    assert await runs_again(shop.apply("", rest % "new"))
+    assert not await runs_again(shop.roll_back())
+    assert not await runs_again(shop.apply("", rest % "new", ApplyOptions(services=["web"])))
+
+
+async def test_a_task_of_an_earlier_release_runs_again_only_if_it_is_named_or_edited(shop, monkeypatch):
+    with monkeypatch.context() as earlier:
+        earlier.setattr(naming, "RUNS_AT_UP", "compose.kybern.io/other")
+        await shop.apply("")
     await finish(shop)
     assert [each.state for each in await containers(shop.client)] == ["exited"]
 
@@ -88,5 +106,15 @@ async def test_a_service_that_has_always_restarted_keeps_that_rule_until_its_fil
 
 
 async def test_a_service_whose_exit_a_command_awaits_is_not_restarted_after_a_failure(shop: Shop) -> None:
-    await shop.apply("", run_once=frozenset({"db"}))
+    await shop.apply(SERVER, run_once=frozenset({"db"}))
     assert restart_of(shop) == finished_pods.NEVER
+
+
+async def test_maintenance_does_not_become_the_target_of_a_rollback_because_a_task_has_run(shop):
+    task = "  migrate: {image: b, restart: 'no'}"
+    for command, maintenance in (("old", "false"), ("new", "false"), ("new", "true")):
+        site = f"x-kybern: {{https: {{host: a.test, maintenance: {maintenance}}}}}"
+        await shop.apply(f"{SERVER}, restart: always, command: {command}, {site}", task)
+        await shop.complete("migrate")
+    await shop.roll_back()
+    assert db(shop)["spec"]["template"]["spec"]["containers"][0]["args"] == ["old"]

@@ -119,7 +119,7 @@ async def test_an_attached_up_of_a_task_runs_it_each_time_and_leaves_its_depende
         await Applier(shop.client, ApplyOptions(services=named), shop).apply(project, ConvertOptions())
         job = await shop.complete("init")
         runs.add(job["metadata"]["uid"])
-    assert len(runs) == 2
+    assert len(runs) == 3
     assert await stay(shop.client, shop, project, (), Ending(["init", "db"], named=["init"]), printer, None) == 0
     assert spec(shop, "Deployment", "db")["replicas"] == 1
 

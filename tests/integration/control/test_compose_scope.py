@@ -179,17 +179,6 @@ async def test_the_service_whose_exit_code_is_awaited_runs_once_for_each_command
     assert shop.read(JOBS, "tests")["metadata"]["uid"] != job["metadata"]["uid"]
 
 
-async def test_awaiting_an_exit_code_leaves_a_setup_task_of_that_service_a_job(shop):
-    await shop.apply(
-        "restart: always", "  seed: {image: b, command: seed, depends_on: [db]}", ApplyOptions(dry_run=True)
-    )
-    project = exit_code.make_job(load(LoadOptions([shop.folder / "compose.yaml"], name="shop")), "db")
-
-    converted = await apply(shop, project, dry_run=True)
-
-    assert [each.document["kind"] for each in converted.workloads] == ["Job", "Job"]
-
-
 @pytest.mark.parametrize(("service_ports", "ways_in"), [(False, set()), (True, {"shop.test", "web-published"})])
 async def test_run_publishes_a_service_that_is_down_only_on_request(shop, service_ports, ways_in):
     await apply(shop, project_of(shop, 2), **RUN_WEB, publishes_idle=service_ports)

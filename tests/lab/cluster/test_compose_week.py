@@ -80,15 +80,14 @@ def user(cluster: Cluster, tmp_path: Path) -> Iterator[User]:
     User(cluster, tmp_path).compose(f"-p {folder.name} down --volumes --all-data")
 
 
-def test_an_import_runs_once_until_it_is_named(user: User) -> None:
+def test_a_task_runs_once_for_each_up(user: User) -> None:
     user.write(
         f"services: {{my_job: {{{BOX}, command: [sh, -c, 'echo run >>/o/runs'], volumes: ['o:/o']}}}}\nvolumes: {{o: }}"
     )
     user.compose("up --wait --no-data")
     assert "Exited (0)" in user.compose("ps -a")
-    said = user.compose("up -d")
     assert user.compose("run --rm -q my_job cat /o/runs") == "run\n"
-    user.follow(said, "up -d my_job")
+    user.compose("up -d")
     user.compose("wait my_job")
     assert user.compose("run --rm -q my_job cat /o/runs") == "run\nrun\n"
 

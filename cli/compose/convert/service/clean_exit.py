@@ -1,4 +1,4 @@
-"""Lets a service in a Deployment or StatefulSet stay down after exit code 0, unless its file asks for a restart.
+"""Lets a service in a Deployment or StatefulSet stay down after its exit, unless its file asks for a restart.
 
 Kubernetes always restarts such pods, so a service that imports data once would repeat the import for ever.
 `workload.py` therefore calls `allow`, which sets the annotation with which the node leaves an exited container alone. A
@@ -8,6 +8,7 @@ from.
 
 from __future__ import annotations
 
+from cli.compose import naming
 from cli.compose.convert.service import server_or_task
 from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.notes import Blocker, Inherited
@@ -15,10 +16,10 @@ from kybern.api.records.compose import finished_pods
 from kybern.claims.users import has_ended
 
 
-def allow(pod: PodBuilder, restart: str) -> bool:
-    """Annotate the pod so that it is not restarted after exit code 0, if the service may end. Returns whether it may.
+def allow(pod: PodBuilder, restart: str, attempts: int | None) -> bool:
+    """Annotate the pod with the exits after which it stays down, if the service may end. Returns whether it may.
 
-    `restart` is the file's policy, and may be empty.
+    `restart` is the file's policy, and `attempts` its limit. Without a policy, only a server that fails is restarted.
     """
     settings = pod.building.settings
     # A pod with guests is always restarted: it is ready only while all containers run, so one that has ended would cut
@@ -29,11 +30,16 @@ def allow(pod: PodBuilder, restart: str) -> bool:
         advice = "write `restart: on-failure` to let it finish, or `restart: unless-stopped` to keep that"
         pod.note("restart", Inherited(f"it has none, and is still restarted even after exit code 0; {advice}"))
         return False
-    is_awaited = pod.service in settings.run_once and not restart
-    pod.annotations[finished_pods.RESTART] = finished_pods.NEVER if is_awaited else finished_pods.ON_FAILURE
-    if server_or_task.serves(pod) or "startupProbe" in pod.container:
+    serves = server_or_task.serves(pod) or "startupProbe" in pod.container
+    is_restarted = restart == "on-failure" if restart else serves and pod.service not in settings.run_once
+    pod.annotations[finished_pods.RESTART] = finished_pods.ON_FAILURE if is_restarted else finished_pods.NEVER
+    if is_restarted and attempts:
+        pod.annotations[finished_pods.MAX_RESTARTS] = str(attempts)
+    if serves:
         pod.workload_annotations[finished_pods.SERVES] = "true"
-    elif _has_finished_in_parent(pod):
+        return True
+    pod.annotations[naming.RUNS_AT_UP] = "true"
+    if _has_finished_in_parent(pod):
         fact = "it has finished in the project that this one comes from, and would run again on that one's data"
         pod.note("restart", Blocker(f'{fact}. Leave it out with `profiles: [once]`, or allow it with `restart: "no"`'))
     return True

@@ -18,7 +18,7 @@ _KINDS = ("Job", "Deployment", "StatefulSet", "DaemonSet")
 
 
 def serves(pod: PodBuilder) -> bool:
-    """Return whether a service seems to be a server, which must be restarted even if it exits with 0.
+    """Return whether a service seems to be a server, which is restarted after a failure if it has no `restart`.
 
     The signs are ports, a health check, guests in its network, and other services that depend on it or name it.
     """
@@ -32,18 +32,6 @@ def serves(pod: PodBuilder) -> bool:
     # Variables differ between checkouts, so a guess from them must not change the kind of an existing workload.
     applied = _applied_kind(pod)
     return applied != "Job" if applied and guess != pod.awaited else guess
-
-
-def is_setup(pod: PodBuilder) -> bool:
-    """Return whether a service seems to be a setup task that lacks `restart` on purpose.
-
-    That is so if all of its dependencies restart always, and no other service needs it.
-    """
-    own, services = pod.definition, pod.building.project.services
-    if pod.awaited or "deploy" in own or "scale" in own or _applied_kind(pod) not in ("", "Job"):
-        return False
-    policies = {str(services[name].get("restart")) for name in own.get("depends_on") or () if name in services}
-    return bool(policies) and policies <= {"always", "unless-stopped"} and not serves(pod)
 
 
 def _applied_kind(pod: PodBuilder) -> str:

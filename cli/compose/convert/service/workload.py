@@ -50,7 +50,6 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool, is_own_site: bool) -> 
     scale = fields.whole("scale")
     count = next((n for n in (replicas, scale) if n is not None), 1)
     restart, attempts = _restart(pod, deploy)
-    restart = restart or _default_restart(pod)
     selector = {naming.PROJECT: pod.building.project.name, naming.SERVICE: pod.label}
     placement.place(pod, deploy, selector)
     strategy = placement.strategy(pod, deploy, count)
@@ -73,7 +72,9 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool, is_own_site: bool) -> 
         if mode.startswith("global"):
             pod.note("deploy.mode", f"{mode}: it runs once, not on every node")
         return _job(pod, restart or "no", attempts, count)
-    _set_restarts(pod, restart, attempts, is_global=mode == "global")
+    if (mode == "global" or not clean_exit.allow(pod, restart, attempts)) and restart in ("no", "on-failure"):
+        why = "it runs on every node" if mode == "global" else "others share its network"
+        pod.note("restart", f"{restart}: {why}, so it is restarted whenever it exits")
     if mode == "global":
         return _object("apps/v1", "DaemonSet", pod, {"selector": {"matchLabels": selector}, "template": _template(pod)})
     if mode != "replicated":
@@ -82,17 +83,6 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool, is_own_site: bool) -> 
     if overlaps:
         return _object("apps/v1", "Deployment", pod, {**spec, **strategy})
     return _replicated(pod, spec, strategy, claim_templates)
-
-
-def _set_restarts(pod: PodBuilder, restart: str, attempts: int | None, *, is_global: bool) -> None:
-    """Let a service that is not a Job stay down after exit code 0 if it can, and note any extra restarts."""
-    may_finish = not is_global and clean_exit.allow(pod, restart)
-    if restart not in ("no", "on-failure") or (may_finish and restart == "on-failure" and not attempts):
-        return
-    limit = f", also after {attempts} failures" if attempts else ""
-    advice = ". If it is meant to end, wait for it with `service_completed_successfully`" if pod.awaited else ""
-    when = "fails" if may_finish else "exits"
-    pod.note("restart", f"{restart}: it serves others, so it is restarted whenever it {when}{limit}{advice}")
 
 
 def _replicated(pod: PodBuilder, spec: Document, strategy: Document, claim_templates: list[Document]) -> Document:
@@ -202,21 +192,13 @@ def _restart(pod: PodBuilder, deploy: Fields) -> tuple[str, int | None]:
     return kind, attempts
 
 
-def _default_restart(pod: PodBuilder) -> str:
-    if not server_or_task.is_setup(pod):
-        return ""
-    if pod.service in pod.building.settings.run_once:
-        return "no"
-    pod.remark("restart", "it has none, unlike its dependencies, so it runs until it exits with 0")
-    return "on-failure"
-
-
 def _outer_labels(pod: PodBuilder, deploy: Fields) -> None:
     """Turn Swarm's `deploy.labels` into annotations of the workload, and not of its pods."""
     pod.workload_annotations |= pod.annotations_of("deploy.labels", deploy.pairs("labels"))
 
 
 def _job(pod: PodBuilder, restart: str, attempts: int | None, count: int) -> Document:
+    pod.annotations[naming.RUNS_AT_UP] = "true"
     limit = 0 if restart == "no" else attempts if attempts is not None else _UNLIMITED_RETRIES
     # A Job with limited retries uses Never. With OnFailure it would delete its pod, and so the log, as soon as the last
     # attempt has started.

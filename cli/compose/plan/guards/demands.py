@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 
 from cli.compose import naming
 from cli.compose.cluster.objects import WORKLOADS, ObjectName, name_of, services_of
+from cli.compose.convert.conversion import COMPLETED
 from cli.compose.draft import renames
 from cli.compose.notes import Note, require_no_blockers
 from cli.compose.observe.added_by_hand import Protection
@@ -55,11 +56,14 @@ class Demands:
     stopped: Collection[ObjectName] = ()
     # The new access that the deploy gives to services, such as a published port or a site. The plan prints each.
     gains: Sequence[Comparison] = ()
+    # The tasks that only run again. That is no update, and nothing that a rollback would undo.
+    repeated: Collection[ObjectName] = ()
 
     @property
     def changed_workloads(self) -> set[str]:
         """The names of the workloads that are created or changed."""
-        return {name for (kind, name), step in self.steps.items() if kind in WORKLOADS and step.changes}
+        changed = (name for name, step in self.steps.items() if step.changes and name not in self.repeated)
+        return {name for kind, name in changed if kind in WORKLOADS}
 
 
 def check_goal(goal: Goal, seen: Observed) -> Demands:
@@ -79,6 +83,8 @@ def check_goal(goal: Goal, seen: Observed) -> Demands:
         demands.steps |= dict.fromkeys((*renewed.users, *renewed.claims), Step(Action.CREATE))
         demands.notes += renewed.notes
     changed = [each.document for each in converted.workloads if name_of(each.document)[1] in demands.changed_workloads]
+    unchanged = (name for name in map(name_of, changed) if name in seen.steps and not seen.steps[name].changes)
+    demands.repeated = {name for name in unchanged if has_ended(goal.state.owned[name])} - {*demands.stop_first}
     demands.notes += deleted_claims.notes(goal.state, changed)
     demands.notes += placement.notes(goal.state, changed, seen.servers, force=options.force)
     demands.stale_claims = moved_out.stale_claims(goal.state, goal.scope.covered(converted))
@@ -107,17 +113,20 @@ def check_goal(goal: Goal, seen: Observed) -> Demands:
 
 
 def _with_recreated(goal: Goal, observed: Mapping[ObjectName, Step]) -> dict[ObjectName, Step]:
-    """Return the observed steps, changed to recreate the workloads for which the user has asked for new pods."""
+    """Return the observed steps, changed to recreate the workloads that get new pods although they are unchanged."""
     steps = dict(observed)
+    awaited = {name for each in goal.converted.workloads for name, how in each.after.items() if how == COMPLETED}
     for document in filter(goal.scope.starts, goal.scope.covered(goal.converted)):
         name = name_of(document)
         present, step = goal.state.owned.get(name), steps.get(name)
         if present is None or step is None or step.action not in (Action.KEEP, Action.CHANGE):
             continue
         asked = set(goal.scope.recreated)
-        # A task that has ended runs again if the user names it.
-        if has_ended(present):
-            asked.update(map(naming.label, (*goal.options.services, *goal.options.rerun)))
+        if has_ended(present) and not goal.is_rollback:
+            asked.update(awaited, map(naming.label, (*goal.options.services, *goal.options.rerun)))
+            # Stored (0.6.0): its tasks lack the annotation. Their owners count on an import not being repeated.
+            if naming.RUNS_AT_UP in document["spec"]["template"]["metadata"].get("annotations", ()):
+                asked.add(name[1])
         if asked & services_of(document):
             steps[name] = replace(step, action=Action.RUN_AGAIN if name[0] == "Job" else Action.RECREATE)
     return steps

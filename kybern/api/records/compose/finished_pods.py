@@ -24,6 +24,8 @@ from kybern.struct import Frozen
 RESTART: Final = "kybern.io/restart"
 ON_FAILURE: Final = "on-failure"
 NEVER: Final = "no"
+# On a Pod with `ON_FAILURE`: after so many restarts, a failure is final too.
+MAX_RESTARTS: Final = "kybern.io/max-restarts"
 # A node that implements `RESTART` lists this in `status.declaredFeatures`.
 FEATURE: Final = "KybernFinishingPods"
 # A pod's `status.reason` once all of its containers have exited for good.
@@ -38,6 +40,8 @@ STOPPER: Final = "kybern-stop"
 ENDING: Final = "compose.kybern.io/ending"
 # On a workload: others connect to it. If it finishes, it counts as down and not as done, and the next `up` starts it.
 SERVES: Final = "compose.kybern.io/serves"
+# A tenant can write any text into an annotation, and `int` refuses a very long one.
+_MAX_DIGITS = 10
 
 
 class Ending(Frozen, rename="camel", omit_defaults=True):
@@ -50,10 +54,11 @@ class Ending(Frozen, rename="camel", omit_defaults=True):
     earlier_exit_code: int = 0
 
 
-def is_final(pod_annotations: Mapping[str, str], exit_code: int | None) -> bool:
+def is_final(pod_annotations: Mapping[str, str], exit_code: int | None, restarts: int) -> bool:
     """Return whether the pod's `RESTART` annotation forbids restarting a container that exited with this code."""
-    policy = pod_annotations.get(RESTART)
-    return policy == NEVER or (policy == ON_FAILURE and exit_code == 0)
+    policy, limit = pod_annotations.get(RESTART), pod_annotations.get(MAX_RESTARTS, "")[:_MAX_DIGITS]
+    is_used_up = limit.isdecimal() and restarts >= int(limit)
+    return policy == NEVER or (policy == ON_FAILURE and (exit_code == 0 or is_used_up))
 
 
 def ending_of(annotations: Mapping[str, str], replicas: object) -> Ending | None:

@@ -80,29 +80,6 @@ def test_on_failure_makes_a_job_unless_the_service_serves_others(
     assert {w.document["metadata"]["name"]: w.document["kind"] for w in result.workloads}["first"] == kind
 
 
-@pytest.mark.parametrize(
-    ("own", "other", "applied", "kind"),
-    [
-        ("depends_on: [db]", "restart: always", "", "Job"),
-        ("depends_on: [db]", "restart: always", "Deployment", "Deployment"),
-        ("depends_on: [db]", "", "", "Deployment"),
-        ("depends_on: [db]", "restart: 'no'", "", "Deployment"),
-        ("depends_on: [db], expose: [80]", "restart: always", "", "Deployment"),
-        ("depends_on: [db], deploy: {replicas: 2}", "restart: always", "", "Deployment"),
-        ("command: serve", "restart: always", "", "Deployment"),
-    ],
-)
-def test_a_setup_task_is_known_by_lacking_the_restart_of_its_dependency(
-    tmp_path: Path, own: str, other: str, applied: str, kind: str
-) -> None:
-    text = f"services: {{setup: {{image: tool, {own}}}, db: {{image: db, {other}}}}}"
-    result = converted(tmp_path, text, ConvertOptions(applied={(applied, "setup"): {}}))
-    (setup,) = (w.document for w in result.workloads if w.document["metadata"]["name"] == "setup")
-    policy = setup["spec"]["template"]["spec"].get("restartPolicy")
-    assert setup["kind"] == kind
-    assert policy == ("OnFailure" if kind == "Job" else None)
-
-
 def test_an_optional_dependency_that_is_left_out_is_not_said_to_be_waited_for(tmp_path: Path) -> None:
     web = "{image: a, depends_on: {sync: {condition: service_healthy, required: false, restart: true}}}"
     result = converted(tmp_path, f"services: {{web: {web}, sync: {{image: a, profiles: [more]}}}}")

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kybern.api.records.compose.finished_pods import FINISHED, NEVER, ON_FAILURE, RESTART
+from kybern.api.records.compose.finished_pods import FINISHED, MAX_RESTARTS, NEVER, ON_FAILURE, RESTART
 from node.agent.pod.state_machine import decide
 from node.agent.state.model import STOPPED_FOR_FAILURE, STOPPED_LABEL, RunSandbox, StartContainer
 from tests.unit.node.agent.facts import NOW, SANDBOX, exited, facts, pod
@@ -55,3 +55,9 @@ def test_a_server_that_has_exited_with_its_sandbox_comes_back():
 def test_a_container_that_the_agent_has_stopped_is_restarted():
     stopped = exited(ago=60, labels={STOPPED_LABEL: STOPPED_FOR_FAILURE})
     assert is_started(decide(facts(asking_for(NEVER), stopped)))
+
+
+@pytest.mark.parametrize(("limit", "attempt", "restarts"), [("2", 1, True), ("2", 2, False), ("two", 9, True)])
+def test_a_failure_is_final_once_the_restarts_are_used_up(limit, attempt, restarts):
+    limited = pod(metadata={"annotations": {RESTART: ON_FAILURE, MAX_RESTARTS: limit}})
+    assert is_started(decide(facts(limited, exited(code=1, attempt=attempt, ago=600)))) is restarts

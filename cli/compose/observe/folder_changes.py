@@ -90,6 +90,8 @@ class Update:
     removed: Collection[str] = ()
     # By path, the digest of each file to delete.
     deletions: Mapping[str, str] = field(default_factory=dict)
+    # The files that the user has changed, and that are not sent.
+    held: Collection[str] = ()
 
 
 class NotFollowingError(Exception):
@@ -135,6 +137,10 @@ async def plan_updates(
             has_old_scripts = update.removed and folder.target.rstrip("/") == _INIT_SCRIPTS
             if has_old_scripts and _starts_afresh(claim, converted, state):
                 notes.append(_old_scripts_would_run(update, folder, converted.namespace))
+            if update.held and folder.choice != FOLLOW and _starts_afresh(claim, converted, state):
+                way_out = f"--mount {folder.shown}=data goes on without your changes to {several(sorted(update.held))}"
+                text = f"a new volume would be set up with the old files of {folder.shown}; {way_out}"
+                notes.append(Note("", "volumes", text, Weight.BLOCKS))
         except (NotFollowingError, OSError, StatusError) as error:
             reason = error.message if isinstance(error, StatusError) else getattr(error, "strerror", error)
             text = f"changes to {folder.shown} on this computer do not reach the volume {claim}: {reason}"
@@ -273,7 +279,9 @@ async def _sending(
     deletions = {path: stored[path] for path in known if files[path].is_tracked and files[path].digest == stored[path]}
     left = sorted(gone - deletions.keys())
     texts = [f"the volume {claim} keeps {several(left)}, which {folder.shown} no longer has"] if left else []
-    return Update(claim, folder.path, replace(sent, files=files), changes, removed=left, deletions=deletions), texts
+    return Update(
+        claim, folder.path, replace(sent, files=files), changes, removed=left, deletions=deletions, held=held
+    ), texts
 
 
 def _has_files(folder: Path) -> bool:

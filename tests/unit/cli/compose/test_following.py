@@ -50,11 +50,11 @@ class Cluster:
     async def delete(self, name: ObjectName) -> None:
         del self.owned[name]
 
-    async def follow(self, choice: str = "", *, with_data: bool = True) -> str:
+    async def follow(self, choice: str = "", *, with_data: bool = True, mounts: str = "./inbox:/inbox") -> str:
         """Send the folder's changes to its claim as `up` does, and return the notes."""
         state, client = State("shop", self.owned, self.claims), cast("ProjectClient", self)
         chosen = {str(self.local): choice} if choice else {}
-        converted = project(self.local.parent, "./inbox:/inbox", mounted=state.mounted(), chosen=chosen)
+        converted = project(self.local.parent, mounts, mounted=state.mounted(), chosen=chosen)
         updates, notes = await folder_changes.plan_updates(client, converted, state, with_data=with_data)
         for update in updates:
             await folder_sync.send_changes(client, update, print)
@@ -223,3 +223,9 @@ async def test_a_file_that_a_service_writes_just_before_its_deletion_stays(site,
     with pytest.raises(BackupError, match="has changed in the volume meanwhile"):
         await site.follow()
     assert (site.volume / "dump").read_text() == "rows"
+
+
+async def test_an_edit_that_is_held_back_stops_a_service_that_would_be_set_up_with_the_old_file(site):
+    write(site.local, "upload", content="new")
+    assert "would be set up" not in await site.follow()
+    assert "would be set up with the old files" in await site.follow(mounts="./inbox:/inbox db:/db")

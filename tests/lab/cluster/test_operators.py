@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import sysconfig
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,6 +28,9 @@ def sites(cluster: Cluster, tmp_path: Path) -> Iterator[Cluster]:
     issued.write(certificate, key)
     trusted.write_bytes(authority.cert_pem)
     manifests = (FILES / "manifests.yaml").read_text().replace("LIBRARIES", sysconfig.get_path("purelib"))
+    # Those libraries are built for the Python that runs the tests, which need not be the distribution's.
+    python = Path(sys.executable).resolve()
+    manifests = manifests.replace("INTERPRETER", python.name).replace("PREFIX", str(python.parents[1]))
     cluster.kubectl("create", "namespace", "sites")
     in_sites = ("create", "--namespace=sites")
     program = (f"--from-file={file}" for file in (FILES / "sites.py", trusted))

@@ -85,9 +85,10 @@ spec:
       containers:
         - name: operator
           image: kybern/busybox:1
-          command: [/usr/bin/python3, -m, kopf, run, --namespace=sites, --liveness=http://0.0.0.0:8080/healthz, /program/sites.py]
+          command: [/python/bin/INTERPRETER, -m, kopf, run, --namespace=sites, --liveness=http://0.0.0.0:8080/healthz, /program/sites.py]
           env:
             - {name: PYTHONPATH, value: /libraries}
+            - {name: LD_LIBRARY_PATH, value: /python/lib}
             - {name: PYTHONDONTWRITEBYTECODE, value: "1"}
           livenessProbe: {httpGet: {port: 8080, path: /healthz}, initialDelaySeconds: 30}
           readinessProbe: {tcpSocket: {port: 9443}, periodSeconds: 1}
@@ -97,6 +98,7 @@ spec:
             - {name: usr, mountPath: /usr, readOnly: true}
             - {name: lib, mountPath: /lib, readOnly: true}
             - {name: lib64, mountPath: /lib64, readOnly: true}
+            - {name: python, mountPath: /python, readOnly: true}
             - {name: libraries, mountPath: /libraries, readOnly: true}
       volumes:
         - {name: program, configMap: {name: site-operator}}
@@ -104,4 +106,5 @@ spec:
         - {name: usr, hostPath: {path: /usr}}
         - {name: lib, hostPath: {path: /usr/lib}}
         - {name: lib64, hostPath: {path: /usr/lib64}}
+        - {name: python, hostPath: {path: PREFIX}}
         - {name: libraries, hostPath: {path: LIBRARIES}}

@@ -151,7 +151,7 @@ def _is_own_master(server: str, folder: Path) -> bool:
 def chooses_kubeconfig(kubeconfig: Path | None, context: str, folder: Path) -> bool:
     """Whether the user has chosen a kubeconfig, which a command that could use a host's own keys must then use.
 
-    `KUBECONFIG` counts, unless `--dir` names a folder, or it has this master's own certificate anyway.
+    `KUBECONFIG` counts, unless `--dir` names a folder, or it has this master's own identity anyway.
     """
     if kubeconfig is not None or context:
         return True
@@ -166,8 +166,14 @@ def chooses_kubeconfig(kubeconfig: Path | None, context: str, folder: Path) -> b
     if (files := default_files()) == [folder / "admin.kubeconfig"]:
         return False
     try:
-        return (folder / "pki/admin.crt").read_bytes() != read_access(files).certificate
-    except (OSError, KubeconfigError):
+        own, access = (folder / "pki/admin.crt").read_bytes(), read_access(files)
+        if not access.certificate or access.authority != (folder / "pki/ca.crt").read_bytes():
+            return True
+        from kybern import pki  # noqa: PLC0415 - slow
+
+        # A copy of the master's kubeconfig keeps its certificate when the master renews its own.
+        return own != access.certificate and pki.identity_of_pem(own) != pki.identity_of_pem(access.certificate)
+    except (OSError, ValueError, KubeconfigError):
         return True
 
 

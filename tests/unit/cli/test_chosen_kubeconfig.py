@@ -42,3 +42,9 @@ def test_the_masters_own_credential_is_no_choice(master: Path, tmp_path: Path, m
         monkeypatch.setenv("KUBECONFIG", str(file))
         assert chooses_kubeconfig(None, "", master) is is_chosen
     assert not chooses_kubeconfig(None, "", tmp_path / "typed")
+
+
+def test_a_copy_of_the_masters_credential_is_no_choice_after_a_renewal_either(master, tmp_path, monkeypatch):
+    monkeypatch.setenv("KUBECONFIG", str(shutil.copy(master / "admin.kubeconfig", tmp_path / "copy")))
+    assert run(["certs", "renew", f"--dir={master}"]) == 0
+    assert not chooses_kubeconfig(None, "", master)

@@ -50,6 +50,7 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool, is_own_site: bool) -> 
     scale = fields.whole("scale")
     count = next((n for n in (replicas, scale) if n is not None), 1)
     restart, attempts = _restart(pod, deploy)
+    restart = restart or _restart_of_setup_task(pod)
     selector = {naming.PROJECT: pod.building.project.name, naming.SERVICE: pod.label}
     placement.place(pod, deploy, selector)
     strategy = placement.strategy(pod, deploy, count)
@@ -190,6 +191,13 @@ def _restart(pod: PodBuilder, deploy: Fields) -> tuple[str, int | None]:
     if condition is not None and text:
         pod.remark("restart", "`deploy.restart_policy` takes its place")
     return kind, attempts
+
+
+def _restart_of_setup_task(pod: PodBuilder) -> str:
+    """Stored (0.6.0): it made Jobs of some tasks without `restart`. As another kind, a finished one would run again."""
+    job = pod.building.settings.applied.get(("Job", pod.label), {})
+    is_retried = job.get("spec", {}).get("template", {}).get("spec", {}).get("restartPolicy") == "OnFailure"
+    return "on-failure" if is_retried and not pod.awaited else ""
 
 
 def _outer_labels(pod: PodBuilder, deploy: Fields) -> None:

@@ -1,4 +1,7 @@
-"""The first unchanged apply after an upgrade replaces no pod and runs no Job. Earlier releases' own code runs."""
+"""The first unchanged apply after an upgrade replaces no pod, and runs only the task that a service waits for.
+
+Earlier releases' own code runs.
+"""
 
 from __future__ import annotations
 
@@ -73,13 +76,15 @@ async def up(shop: Shop) -> None:
     shop.said = ""
     with user_errors():
         project = load(LoadOptions([shop.folder / "compose.yaml"]))
-        await Applier(shop.client, ApplyOptions(), shop).apply(project, ConvertOptions())
+        await Applier(shop.client, ApplyOptions(timeout=40), shop).apply(project, ConvertOptions())
 
 
 async def what_runs(shop: Shop) -> dict[str, object]:
     """By service, its workload's identity and the template of its pods."""
     workloads = await shop.client.labelled("Deployment", "StatefulSet", "DaemonSet", "Job")
-    return {each["metadata"]["name"]: (each["metadata"]["uid"], each["spec"]["template"]) for each in workloads}
+    found = {each["metadata"]["name"]: (each["metadata"]["uid"], each["spec"]["template"]) for each in workloads}
+    # Each `up` makes a new Job of this task, because `web` waits for it.
+    return found | {"seed": found["seed"][1]["spec"]}
 
 
 # 6c783d3c is no release. It has the rules from just before the project began to record them.
@@ -107,7 +112,7 @@ async def test_an_unchanged_project_stays_as_it_runs(
         for _ in range(2):
             await up(shop)
             assert await what_runs(shop) == before, shop.said
-            assert "started again" not in shop.said
+            assert [line for line in shop.said.splitlines() if "started again" in line] == ["job/seed started again"]
             # An entry of its own would push the release's way back out of the history.
             assert (await read_state(shop.client)).history.previous.revision is None, shop.said
 

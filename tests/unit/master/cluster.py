@@ -15,6 +15,7 @@ from kybern.api.helpers import conditions
 from kybern.api.records.compose import docker_extras, finished_pods, image_facts, like_docker
 from kybern.api.types import Node, Pod
 from kybern.api.types.network import PORT_ERRORS
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.client import kinds
 from kybern.client.controller import ControllerContext
 from kybern.client.fake import FakeClient
@@ -116,7 +117,13 @@ class Agents:
         phase = next((ENDS[c.image] for c in pod.spec.containers if c.image in ENDS), "")
         if phase:
             if not pod.finished and (now - created).total_seconds() >= self.start:
-                patch = {"status": {"phase": phase}}
+                patch: Document = {"status": {"phase": phase}}
+                # Compose asks the containers whether they have run.
+                if phase == "Succeeded" and LABEL_COMPOSE_PROJECT in pod.metadata.labels:
+                    ended = {"imageID": "", "ready": False, "restartCount": 0, "state": {"terminated": {"exitCode": 0}}}
+                    patch["status"]["containerStatuses"] = [
+                        {"name": c.name, "image": c.image, **ended} for c in pod.spec.containers
+                    ]
                 await self.client.patch(resources.PODS, pod.name, patch, pod.namespace, subresource="status")
             return
         if any(c.image in self.waits for c in pod.spec.containers):

@@ -37,7 +37,7 @@ ALLOWED = {
     "backup/mirror.py": ("ftruncate tree.remove unlink", "what a backup's temporary copy has and its volume lacks"),
     "backup/scratch.py": ("tree.remove tree.remove unlink", "a backup's temporary copy, and the note of it"),
     "backup/volume_reader.py": ("unlink", "the note of mapped files"),
-    "backup/single_files.py": ("rename unlink", "a user's file replaces the version that the user has named"),
+    "backup/single_files.py": ("rename unlink unlink", "a user replaces or deletes a file, and names its digest"),
     "health/trash.py": ("rm", "a command that a finding shows to the administrator"),
     "proxy/ingress/launcher.py": ("rmtree", "the Ingress proxy's configuration"),
     "runtime/cri/log_rotation.py": ("rmtree", "containers' logs"),

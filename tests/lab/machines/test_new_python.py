@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.lab.machines import earlier
+from tests.lab.machines import earlier, packages
 from tests.lab.machines.asking import until_serving
 from tests.lab.machines.hosts import Host, Site
 from tests.lab.machines.laptop import Laptop
@@ -25,6 +25,9 @@ def change_python(host: Host) -> None:
     """Leave Kybern in the folder of another version. The borrowed libraries stand in for a package index."""
     host("""set -e; cd /opt/kybern/lib; own=$(echo python3.*); mv $own python3.9
         mkdir -p $own/site-packages; cp python3.9/site-packages/tested.pth $own/site-packages""")
+    # Those libraries are built for the tests' Python, and are newer than the last release asks for.
+    host(f"ln -sf {packages.PYTHON} /usr/local/bin/python3")
+    host("grep -q no-deps /opt/kybern/pip.conf || echo 'no-deps = yes' >>/opt/kybern/pip.conf")
     assert "ModuleNotFoundError" in host.run("kybern --version").stderr
 
 

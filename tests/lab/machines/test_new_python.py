@@ -37,6 +37,9 @@ def test_up_repairs_stopped_and_running_machines_and_keeps_their_version(site: S
     laptop("kubectl create configmap kept")
     for host in (m1, n1):
         change_python(host)
+    # The machine's own repair would be quicker than the laptop's.
+    m1("""set -e; cd /etc/systemd/system; mkdir kybern-repair.service.d
+        printf '[Unit]\\nConditionPathExists=/absent\\n' >kybern-repair.service.d/off.conf; systemctl daemon-reload""")
     m1("systemctl stop kybern-{node,master,store}; systemctl start --no-block kybern-{store,master,node}")
     status = laptop.run("kybern cluster status").stdout
     assert status.count("its Python has changed") == status.count(released.split()[1]) == 2, status

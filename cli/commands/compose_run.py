@@ -28,7 +28,6 @@ from cli.util.compose_applying import (
     SkipMountOption,
 )
 from cli.util.compose_selection import IndexOption, ServiceArgument, selection_of
-from kybern.api.errors import StatusError
 from kybern.errors import UserError
 
 if TYPE_CHECKING:
@@ -191,12 +190,7 @@ def run_service(
         steps = run_command.Steps(output, quiet=quiet)
         applier = Applier(client, options, steps)
         converted = await applier.apply(project, settings, selection.namespace)
-        result = await run_command.run_once(client, converted, run, None if detach else streams, output)
-        # The command's exit code counts for more. Without the note, a rollback only returns to before this command.
-        with contextlib.suppress(UserError, StatusError):
-            if not detach:
-                await applier.note_end_of_run()
-        return result
+        return await run_command.run_once(client, converted, run, None if detach else streams, output)
 
     with contextlib.ExitStack() as stack:
         streams = local_streams(stack, interactive=interactive, terminal=has_terminal() and not no_tty)

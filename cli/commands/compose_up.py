@@ -92,7 +92,7 @@ def up(
     ] = None,
     rollback: RollbackOption = False,
     to: Annotated[
-        int | None, typer.Option(min=1, metavar="NUMBER", help="With --rollback: the deploy in `history` to return to.")
+        int | None, typer.Option(min=0, metavar="NUMBER", help="With --rollback: the deploy in `history` to return to.")
     ] = None,
     with_data: WithDataOption = False,
     atomic: AtomicOption = False,
@@ -203,7 +203,7 @@ def up(
         renews_volumes=renew,
         pull="" if pull == "policy" else pull,
         with_registry_auth=with_registry_auth,
-        to=to or 0,
+        to=to,
         parent=None if parent is None else parents.parse_flag(parent, is_copy=copy_from is not None),
         choices=[f"--scale={word}" for word in scale or ()],
     )

@@ -27,6 +27,11 @@ CONTENTS = "compose.kybern.io/contents"
 CONFIG_SUFFIX = "-config"
 # Ends the name of the Secret with a service's variables.
 ENVIRONMENT_SUFFIX = "-environment"
+# The ends of the names of the Secrets with a project's last deploy, and with those before it.
+CURRENT = "current"
+PREVIOUS = "previous"
+# The key that a deploy has in those Secrets once it has written all of its objects.
+APPLIED = "succeeded"
 
 # Leaves room for the suffixes of pods and published Services.
 _MAX_LABEL_LENGTH = 50
@@ -55,3 +60,8 @@ def labels_of(names: Iterable[str], kind: str) -> dict[str, str]:
         if (owner := owners.setdefault(result[name], name)) != name:
             raise ComposeError(f"{kind} {owner} and {name} would both be called {result[name]}", "rename one of them")
     return result
+
+
+def history_secret(project: str, part: str) -> tuple[str, str]:
+    """Return the kind and name of one of the Secrets with a project's history."""
+    return "Secret", f"compose.{project}.{part}"

@@ -63,13 +63,16 @@ CopyAgainOption = Annotated[
     ),
 ]
 RollbackOption = Annotated[
-    bool, typer.Option("--rollback", help="Roll back to the previous apply, with its images and files.")
+    bool,
+    typer.Option(
+        "--rollback", help="Give the running services the images, variables and files from before the last deploy."
+    ),
 ]
 WithDataOption = Annotated[
     bool,
     typer.Option(
         "--with-data",
-        help="With --rollback: also restore the backups from before the update. What was written since is lost.",
+        help="With --rollback --to: also restore the data of that deploy. What was written since is lost.",
     ),
 ]
 AtomicOption = Annotated[
@@ -235,17 +238,15 @@ def with_way_back(
     """The options, with those for updates and their undoing. Raises UserError."""
     if with_data and not rollback:
         raise UserError("--with-data is an option of --rollback")
-    if options.to and not rollback:
+    if options.to is not None and not rollback:
         raise UserError("--to is an option of --rollback")
-    if options.to and with_data:
-        raise UserError("--to cannot be combined with --with-data, which returns to before the last new image")
     if rollback and atomic:
         raise UserError("--rollback cannot be combined with --atomic")
     return replace(options, restore=with_data, atomic=atomic, backup=not no_backup)
 
 
 def roll_back(selection: Selection, options: ApplyOptions, choices: Choices, output: str, *, all_notes: bool) -> None:
-    """Return to the previous apply. Raises UserError."""
+    """Return to an earlier deploy. Raises UserError."""
     from cli.compose.verbs.up import Applier  # noqa: PLC0415 - slow
 
     if (

@@ -131,13 +131,13 @@ AREAS = {
     ),
     "compose": Area(
         {
-            "cli/compose/verbs/rollback.py": "after_failure _lost_parts",
+            "cli/compose/verbs/rollback.py": "after_failure _with_exact_parts",
             "cli/compose/plan/data_at_risk.py": "",
             "cli/compose/plan/guards/claim_changes.py": "",
             "cli/compose/execute/data_backups.py": "",
             "cli/compose/plan/deletions.py": "",
-            "cli/compose/cluster/history.py": "numbered",
-            "cli/compose/releases/state_machine.py": "",
+            "cli/compose/plan/what_ran.py": "",
+            "cli/compose/releases/deploy_list.py": "",
             "cli/compose/cluster/revisions.py": "_is_of_a_project",
             "cli/compose/plan/guards/moved_out.py": "",
             "cli/compose/plan/guards/protections.py": "",

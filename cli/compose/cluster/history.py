@@ -1,104 +1,93 @@
 """The stored form of the deploys that a rollback can return to. They hold passwords, so they are in Secrets. Pure.
 
-A project's `History` has four *slots*, each of which is one Secret: `current`, `previous`, `way-back` and `earlier`. An
-`Entry` is one deploy: its manifests (the *revision*), whether it has succeeded, its backups, and a *stamp* for each
-workload, by which the next deploy tells whether the user has edited it. The *rollback point* is the entry to which
-`--rollback --with-data` returns. The *phase* of its backups says what has happened to the claims since they were made.
-
-`releases/state_machine.py` explains the slots and the phases, and is the only module that changes them.
+A project's `History` is one list. An `Entry` is one deploy: its manifests (the *revision*), and a *stamp* for each
+workload, by which the next deploy tells whether the user has edited it. The Secret `current` has the last entry, and
+the Secret `previous` has the others. `releases/deploy_list.py` adds entries, and chooses among them.
 """
 
 from __future__ import annotations
 
 import base64
-import hashlib
-from collections.abc import Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Literal, TypeVar
+from typing import Any
 
 import msgspec
 
-from cli.compose import naming, ownership
-from cli.compose.cluster.objects import (
-    ObjectName,
-    images_of,
-)
+from cli.compose import naming
+from cli.compose.cluster import old_histories
+from cli.compose.cluster.objects import ObjectName
 from cli.compose.cluster.revisions import Revision, Stamp, unpack
-from cli.compose.cluster.slots import CURRENT, EARLIER, PREVIOUS, SUCCEEDED, WAY_BACK, secret_name
-from cli.compose.convert.service.config_objects import content_object
-from cli.compose.ownership import RECORD, ROLE
-from kybern.document import Document
-from kybern.images.manifests import PREVIOUS_IMAGE
+from cli.compose.naming import CURRENT, PREVIOUS
+from cli.compose.ownership import Document
 
-T = TypeVar("T")
-Phase = Literal["", "used", "returned", "restored"]
-
-
-class Backups(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The backups of a project's claims that were made just before a newer release replaced an entry's images."""
-
-    # By claim, the id of its backup.
-    claims: dict[str, str] = {}
-    phase: Phase = ""
-    # In the phase `used`, the Unix time until which the next update keeps these backups as its rollback point.
-    # Stored (0.5.0): that version does not set it.
-    hold_until: int | None = None
+# The Secrets, in the order in which they are written. A kill between two writes then loses no entry.
+PARTS = (PREVIOUS, CURRENT, *old_histories.PARTS)
+# The key in `previous` with the number of the deploy that follows its entries.
+_SUCCESSOR = "successor"
+# The fields of an entry, each with its key in a Secret and its type.
+_FIELDS: Mapping[str, tuple[str, Any]] = {
+    "number": ("number", int),
+    "is_applied": (naming.APPLIED, bool),
+    "is_down": ("down", bool),
+    "stamps": ("stamps", dict[str, Stamp]),
+    "backups": ("last-backups", dict[str, str]),
+    "tried": ("tried", tuple[str, ...]),
+    "steps_back": ("steps-back", int),
+    "starts": ("starts", tuple[str, ...]),
+    "has_restored": ("restored", bool),
+}
 
 
 @dataclass(frozen=True)
 class Entry:
-    """One deploy in a project's history, and its outcome. `Entry()` stands for an empty slot."""
+    """One deploy in a project's history. `Entry()` stands for none."""
 
     packed: bytes = b""
-    has_succeeded: bool = False
+    # The deploy's number in the journal. Stored (0.4.0): its entries have none.
+    number: int = 0
+    # Whether the deploy has written all of its objects. That says nothing about the health of its services.
+    is_applied: bool = False
     # Whether `down` has removed the project's services since this deploy.
     is_down: bool = False
     stamps: Mapping[str, Stamp] = field(default_factory=dict)
-    backups: Backups = field(default_factory=Backups)
-    # If this deploy's rollback point is in the slot `way-back`, the `mark` of that entry.
-    way_back: str = ""
-    # The journal's number of the deploy that first applied these manifests. Stored (0.4.0): its entries have none.
-    number: int = 0
+    # For each claim that the next deploy could change, the id of the backup from before that, or "" if none was made.
+    backups: Mapping[str, str] = field(default_factory=dict)
+    # For a `run` that has changed no service, the new images and code that its command had.
+    tried: tuple[str, ...] = ()
+    # For a rollback: how many entries before this one its target is, the workloads that it has yet to leave running,
+    # and whether it has restored the data.
+    steps_back: int = 0
+    starts: tuple[str, ...] = ()
+    has_restored: bool = False
 
     @classmethod
     def of(cls, data: Mapping[str, bytes]) -> Entry:
-        """Parse the data of a slot's Secret. A damaged value counts as absent."""
-        return cls(
-            data.get("revision", b""),
-            SUCCEEDED in data,
-            "down" in data,
-            _decoded(data.get("stamps"), dict[str, Stamp], {}),
-            _decoded(data.get("backups"), Backups, Backups()),
-            data.get(WAY_BACK, b"").decode(errors="replace"),
-            _decoded(data.get("number"), int, 0),
-        )
+        """Parse an entry's keys in a Secret. A damaged value counts as absent."""
+        values: dict[str, Any] = {}
+        for name, (key, kind) in _FIELDS.items():
+            if key in data and (value := True if kind is bool else old_histories.decoded(data[key], kind)) is not None:
+                values[name] = value
+        return cls(data.get("revision", b""), **values)
 
     @property
     def data(self) -> dict[str, bytes]:
-        """The entry as the data of a Secret, which `of` parses."""
-        values = {SUCCEEDED: self.has_succeeded, "down": self.is_down, "stamps": self.stamps, "number": self.number}
+        """The entry as keys of a Secret, which `of` parses."""
+        values = {key: getattr(self, name) for name, (key, _) in _FIELDS.items()}
         data = {key: msgspec.json.encode(value, order="deterministic") for key, value in values.items() if value}
-        if self.backups.claims:
-            data["backups"] = msgspec.json.encode(self.backups)
-        if self.way_back:
-            data[WAY_BACK] = self.way_back.encode()
         return {"revision": self.packed, **data}
 
     @cached_property
     def revision(self) -> Revision | None:
-        """The manifests that the deploy has applied. None if they were too large to store, or are damaged."""
+        """The deploy's manifests. None if they were too large to store, or are damaged."""
         return unpack(self.packed)
 
     @property
     def workloads(self) -> list[Document]:
         """The manifests of the deploy's workloads."""
-        return self.revision.documents if self.revision else []
-
-    @property
-    def mark(self) -> str:
-        """A digest of the entry's backup ids, by which another entry's `way_back` refers to it."""
-        return hashlib.sha256(msgspec.json.encode(self.backups.claims, order="deterministic")).hexdigest()
+        return [*self.revision.documents] if self.revision else []
 
     def has(self, revision: Revision | None) -> bool:
         """Return whether this deploy has applied the same manifests as `revision`."""
@@ -107,81 +96,62 @@ class Entry:
 
 @dataclass(frozen=True)
 class History:
-    """The deploys that a project's Secrets hold, by slot."""
+    """A project's last deploy, and those before it, oldest first."""
 
-    # The last deploy, which may have failed, and the last one that has succeeded before it.
     current: Entry = Entry()
-    previous: Entry = Entry()
-    # The deploy from before the present images, once deploys without new images have pushed it out of `previous`.
-    way_back: Entry = Entry()
-    # By number, the packed revisions of successful deploys that are older than `previous`.
-    earlier: Mapping[int, bytes] = field(default_factory=dict)
+    earlier: tuple[Entry, ...] = ()
+    # The data that the Secrets have in the cluster, by part.
+    stored: Mapping[str, Mapping[str, bytes]] = field(default_factory=dict, compare=False)
 
     @classmethod
-    def of(cls, project: str, owned: Mapping[ObjectName, ownership.Document]) -> History:
+    def of(cls, project: str, owned: Mapping[ObjectName, Document]) -> History:
         """Read the history from the Secrets among a project's objects."""
-
-        def data(slot: str) -> dict[str, bytes]:
-            stored = owned.get(secret_name(project, slot), {}).get("data", {})
-            return {key: base64.b64decode(value) for key, value in stored.items()}
-
-        earlier = {int(key): packed for key, packed in data(EARLIER).items() if key.isdecimal()}
-        return cls(Entry.of(data(CURRENT)), Entry.of(data(PREVIOUS)), Entry.of(data(WAY_BACK)), earlier)
+        secrets = {part: owned.get(naming.history_secret(project, part), {}).get("data", {}) for part in PARTS}
+        stored = {part: {key: base64.b64decode(text) for key, text in data.items()} for part, data in secrets.items()}
+        if _SUCCESSOR not in stored[PREVIOUS]:
+            *earlier, current = map(Entry.of, old_histories.entries(stored))
+            return cls(current, tuple(earlier), stored)
+        listed = defaultdict[int, dict[str, bytes]](dict)
+        for key, value in stored[PREVIOUS].items():
+            if (position := key.partition(".")[0]).isdecimal():
+                listed[int(position)][key.partition(".")[2]] = value
+        current, earlier = Entry.of(stored[CURRENT]), [Entry.of(listed[position]) for position in sorted(listed)]
+        # A deploy that was killed between its two writes has changed no service, so its predecessor is still current.
+        successor = old_histories.decoded(stored[PREVIOUS][_SUCCESSOR], int)
+        if earlier and earlier[-1].number == current.number != successor and current.packed:
+            earlier.pop()
+        return cls(current, tuple(earlier), stored)
 
     @property
-    def entries(self) -> dict[str, Entry]:
-        """The entries by slot, without those of `earlier`."""
-        return {CURRENT: self.current, PREVIOUS: self.previous, WAY_BACK: self.way_back}
+    def entries(self) -> tuple[Entry, ...]:
+        """All deploys, oldest first."""
+        return (*self.earlier, self.current)
 
     @property
-    def all_entries(self) -> Iterator[Entry]:
-        """The current deploy, the previous one, and those of `earlier`, newest first."""
-        yield from (self.current, self.previous)
-        yield from (Entry(self.earlier[number]) for number in sorted(self.earlier, reverse=True))
+    def previous(self) -> Entry:
+        """The deploy before the last one."""
+        return self.earlier[-1] if self.earlier else Entry()
 
     @property
     def unfinished(self) -> Revision | None:
-        """The revision of the last deploy, unless that is recorded as successful."""
-        return None if self.current.has_succeeded else self.current.revision
+        """The revision of the last deploy, unless all of it was applied."""
+        return None if self.current.is_applied else self.current.revision
 
     @property
     def needs(self) -> set[ObjectName]:
-        """The claims and copies of files that a rollback to one of `entries` would need."""
-        return {name for entry in self.entries.values() if entry.revision for name in entry.revision.needs}
+        """The claims and copies of files that are kept for a rollback. Those of all entries would take much room."""
+        with_backups = [each for each in self.earlier if each.backups]
+        kept = (*self.entries[-3:], *with_backups[-2:])
+        return {name for entry in kept if entry.revision for name in entry.revision.needs}
 
-    def numbered(self, number: int) -> Entry | None:
-        """Return the entry of the successful deploy with this number, or None if the history does not keep it."""
-        for entry in self.entries.values():
-            if number and entry.number == number and entry.has_succeeded:
-                return entry
-        return Entry(self.earlier[number], has_succeeded=True, number=number) if number in self.earlier else None
+    def entries_in(self, part: str) -> tuple[Entry, ...]:
+        """Return the entries that a Secret holds."""
+        return {CURRENT: (self.current,), PREVIOUS: self.earlier}.get(part, ())
 
-    def with_entry(self, slot: str, entry: Entry) -> History:
-        """Return the history with another entry in a slot."""
-        entries = {**self.entries, slot: entry}
-        return History(entries[CURRENT], entries[PREVIOUS], entries[WAY_BACK], self.earlier)
-
-    def content(self, slot: str) -> dict[str, bytes]:
-        """Return the data of a slot's Secret. It is empty if the Secret should not exist."""
-        if slot == EARLIER:
-            return {str(number): packed for number, packed in self.earlier.items()}
-        return {} if self.entries[slot] == Entry() else self.entries[slot].data
-
-    def secret(self, project: str, slot: str) -> Document:
-        """Return a slot's Secret.
-
-        Its annotations name the images that a rollback needs, so that the cluster keeps them.
-        """
-        entries = map(Entry, self.earlier.values()) if slot == EARLIER else [self.entries[slot]]
-        images = sorted({image for entry in entries for image in images_of(entry.workloads).values()})
-        document = content_object(*secret_name(project, slot), self.content(slot))
-        document["metadata"]["labels"] = {naming.PROJECT: project, ROLE: RECORD}
-        document["metadata"]["annotations"] = {f"{PREVIOUS_IMAGE}{n}": image for n, image in enumerate(images)}
-        return document
-
-
-def _decoded(text: bytes | None, kind: type[T], otherwise: T) -> T:
-    try:
-        return msgspec.json.decode(text, type=kind) if text else otherwise
-    except msgspec.MsgspecError:
-        return otherwise
+    def content(self, part: str) -> dict[str, bytes]:
+        """Return the data of a Secret. It is empty if the Secret should not exist."""
+        if part == CURRENT:
+            return {} if self.current == Entry() else self.current.data
+        entries = enumerate(self.entries_in(part))
+        data = {f"{position}.{key}": value for position, entry in entries for key, value in entry.data.items()}
+        return data | {_SUCCESSOR: msgspec.json.encode(self.current.number)} if data else {}

@@ -59,18 +59,11 @@ class State:
     inherited: Record | None = None
     # Objects that were read together with the project's, such as its namespace, to save a later round trip.
     others: Mapping[ObjectName, Document] = field(default_factory=dict)
-    # Set if this command finds that the current deploy has never worked: the history with that deploy as failed.
-    judged_history: History | None = None
 
     @cached_property
-    def stored_history(self) -> History:
+    def history(self) -> History:
         """The deploys that the project's Secrets hold."""
         return History.of(self.project, self.owned)
-
-    @property
-    def history(self) -> History:
-        """The stored history, corrected if this command has found that the current deploy has never worked."""
-        return self.judged_history or self.stored_history
 
     @cached_property
     def last_manifests(self) -> dict[ObjectName, Document]:
@@ -81,9 +74,9 @@ class State:
 
     @property
     def applied(self) -> Mapping[ObjectName, Document]:
-        """The manifests of the last deploy, or none if it has not succeeded or `down` has followed."""
+        """The manifests of the last deploy, or none if not all of them were applied or `down` has followed."""
         current = self.history.current
-        return self.last_manifests if current.has_succeeded and not current.is_down else {}
+        return self.last_manifests if current.is_applied and not current.is_down else {}
 
     @property
     def stamped(self) -> dict[str, tuple[Stamp, Document]]:
@@ -146,7 +139,7 @@ class State:
         A deploy of a single service after `down` stores only that service, so the others come from earlier entries.
         """
         history, found = self.history, dict[str, Document]()
-        for entry in history.all_entries:
+        for entry in reversed(history.entries):
             found = {name_of(each)[1]: each for each in entry.workloads} | found
             if entry is not history.current and images_of(found.values()).keys() >= self.record.last_images.keys():
                 break

@@ -9,7 +9,6 @@ import msgspec
 from cli.compose import naming
 from cli.compose.cluster import rollout
 from cli.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of, format_name, name_of
-from cli.compose.cluster.slots import CURRENT, SUCCEEDED, secret_name
 from cli.compose.load.project import did_you_mean
 from cli.compose.mounted import Kind, locations_of
 from cli.compose.ownership import Document
@@ -108,13 +107,13 @@ async def status_of(
 async def awaited_services(client: ProjectClient) -> list[ServiceStatus]:
     """Return a waiting status for each service of an unfinished deploy, to show if it has no workload yet."""
     try:
-        stored = await client.find(secret_name(client.project, CURRENT))
+        stored = await client.find(naming.history_secret(client.project, naming.CURRENT))
     except StatusError as error:
         # The history is in Secrets, which the role `view` may not read.
         if error.reason != Reason.FORBIDDEN:
             raise
         return []
-    if stored is None or SUCCEEDED in stored.get("data", ()):
+    if stored is None or naming.APPLIED in stored.get("data", ()):
         return []
     from cli.compose.cluster.history import History  # noqa: PLC0415 - slow, and most applies have finished
 

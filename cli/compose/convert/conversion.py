@@ -61,8 +61,6 @@ class Workload:
     # The paths in the container at which the Compose file has a bind mount.
     binds: Sequence[str] = ()
     tasks: Sequence[Task] = ()
-    # By service, the variables that are empty or unset, and whose names suggest a secret.
-    unset_variables: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
     @property
     def cron_jobs(self) -> list[Document]:
@@ -189,8 +187,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
             document = workload.build_workload(pods[name], awaited_end=name in must_complete, is_own_site=is_own_site)
             building.notes.leftovers(name, pods[name].fields, notes.SERVICE)
             tasks.check(pods[name], document, scheduled[name])
-            unset = {pod.label: pod.unset_variables for pod in (pods[name], *pods[name].guests) if pod.unset_variables}
-            workloads[name] = Workload(document, after, pods[name].binds, scheduled[name], unset)
+            workloads[name] = Workload(document, after, pods[name].binds, scheduled[name])
     claims.keep_sizes(building, storage)
     colocation.place_together(building, [each.document for each in workloads.values()])
     shared = [*building.objects.values(), *shared]

@@ -60,8 +60,6 @@ def keep_workloads(
     would need are left out.
     """
     workloads, successors, renewed = [], [], []
-    last = state.history.current.revision
-    unset = {name_of(each.document): each.unset_variables for each in last.workloads} if last else {}
     for workload in converted.workloads:
         if (name := name_of(workload.document)) not in kept:
             workloads.append(workload)
@@ -69,7 +67,7 @@ def keep_workloads(
             continue
         successors.append(workload.document)
         if (document := kept[name]) is not None:
-            workloads.append(replace(workload, document=dict(document), unset_variables=unset.get(name, {})))
+            workloads.append(replace(workload, document=dict(document)))
     needed = set(references([workload.document for workload in workloads]))
     shared = {name_of(document): document for document in converted.shared}
     of_templates = _template_claims(successors, shared) - _template_claims(

@@ -70,8 +70,8 @@ class ApplyOptions:
     atomic: bool = False
     # Whether a rollback also restores the data (`--with-data`).
     restore: bool = False
-    # The number of the deploy that a rollback returns to, or 0 for the previous one.
-    to: int = 0
+    # The number of the deploy that a rollback returns to, or None for the one before the last.
+    to: int | None = None
     # Whether to show notes again that an earlier deploy has shown.
     all_notes: bool = False
     # The options for mounts, hosts and builds, as they were typed.
@@ -87,7 +87,7 @@ class ApplyOptions:
         flags = {
             "-d": not is_rollback,
             "--rollback": is_rollback,
-            f"--to={self.to}": bool(self.to),
+            f"--to={self.to}": self.to is not None,
             "--with-data": self.restore,
             "--atomic": self.atomic,
             "--no-start": bool(self.idle),

@@ -34,7 +34,7 @@ class Context:
     # The limit of each wait, in seconds.
     timeout: float
     uploads: Uploads
-    # The project's history as its Secrets have it. `ChangeHistory` keeps it up to date.
+    # The project's history as its Secrets have it. The operations of `records.py` keep it up to date.
     history: History
     # By claim, the ids of the backups that this plan has made.
     backups: dict[str, str] = field(default_factory=dict)

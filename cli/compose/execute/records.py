@@ -1,28 +1,30 @@
 """Operations on a project's record, its history and the names of its images.
 
 The *record* is the ConfigMap with the project's decisions about mounts and images. The *history* has the manifests and
-backups of the deploys that a rollback can return to. It is stored in one Secret for each *slot*, such as `current` and
-`previous`.
+backups of the deploys that a rollback can return to.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Any
 
+from cli.compose import naming
 from cli.compose.cluster import saved_records
+from cli.compose.cluster.history import PARTS, History
 from cli.compose.cluster.objects import CLAIM
-from cli.compose.cluster.slots import CURRENT, PREVIOUS, secret_name
 from cli.compose.cluster.state import record_object
+from cli.compose.convert.service.config_objects import content_object
 from cli.compose.execute.base import Context, Effect, Operation
 from cli.compose.execute.objects import Mark
 from cli.compose.mounted import Record
 from cli.compose.notes import Note, Weight
-from cli.compose.releases.state_machine import BackupsNoted, Event
-from cli.shared.reporting import warning
-from kybern import struct
-from kybern.api.errors import Reason, StatusError
+from cli.compose.ownership import RECORD, ROLE
+from cli.compose.releases import deploy_list
+from cli.compose.releases.versions import versions_of
 from kybern.api.records.backups.volume_backups import ROLLBACK_BACKUP
+from kybern.images.manifests import PREVIOUS_IMAGE
 
 
 @dataclass(frozen=True)
@@ -69,58 +71,62 @@ class NameImages(Operation):
 
 
 @dataclass(frozen=True)
-class ChangeHistory(Operation):
-    """Applies an event of `releases/state_machine.py` to the history, and writes the Secrets that it changes."""
+class RecordDeploy(Operation):
+    """Writes the history, with the plan's backups as those from before its last deploy, and keeps them from expiring.
 
-    event: Event
-    # Whether the command continues if the API forbids the write. A role for stopping services need not cover Secrets.
-    is_optional: bool = False
+    `claims` are those that the deploy can change. One without a backup is recorded as such.
+    """
+
+    history: History
+    claims: Sequence[str] = ()
     effect = Effect.RECORD
 
     def describe(self) -> str:
-        return self.event.description
+        return "this deploy would be recorded"
 
     async def run(self, context: Context) -> None:
-        client, changed = context.client, self.event.after(context.history)
-        for slot in self.event.write_order(context.history):
-            if changed.content(slot) == context.history.content(slot):
-                continue
-            try:
-                if changed.content(slot):
-                    await client.apply(changed.secret(client.project, slot), force=True)
-                else:
-                    await client.delete(secret_name(client.project, slot))
-            except StatusError as error:
-                if error.reason == Reason.FORBIDDEN and self.is_optional:
-                    break
-                # A quota or a role may allow only the Secrets `current` and `previous`, which must not block a deploy.
-                if error.reason != Reason.FORBIDDEN or slot in (CURRENT, PREVIOUS):
-                    raise
-                text = f"older deploys cannot be stored, so a rollback reaches only the previous one: {error.message}"
-                context.output.line(warning(text))
-        context.history = changed
+        history = deploy_list.with_backups(self.history, ((c, context.backups.get(c, "")) for c in self.claims))
+        for claim in context.backups.keys() & self.claims:
+            ids = " ".join(filter(None, (entry.backups.get(claim) for entry in history.earlier)))
+            await Mark(self.cause, (CLAIM, claim), "annotations", {ROLLBACK_BACKUP: ids}).run(context)
+        await _write(context, history)
 
 
 @dataclass(frozen=True)
-class NoteBackups(ChangeHistory):
-    """Records the backups that the plan has made in the history, and keeps them from expiring.
-
-    A claim for which the event has a backup already keeps that older one.
-    """
-
-    event: BackupsNoted
-
-    async def run(self, context: Context) -> None:
-        kept = self.event.backups
-        for claim, backup in context.backups.items():
-            if claim not in kept.claims:
-                await Mark(self.cause, (CLAIM, claim), "annotations", {ROLLBACK_BACKUP: backup}).run(context)
-        event = replace(self.event, backups=struct.replace(kept, claims=context.backups | kept.claims))
-        await ChangeHistory(self.cause, event).run(context)
-
-
-@dataclass(frozen=True)
-class Return(ChangeHistory):
-    """Records the end of a rollback in the history. That makes its plan a deploy, even if no object has changed."""
+class RecordRollback(RecordDeploy):
+    """Records a rollback. That makes its plan a deploy in the journal, even if no object changes."""
 
     effect = Effect.CHANGE
+
+
+@dataclass(frozen=True)
+class NoteProgress(Operation):
+    """Sets fields of the history's last `Entry`."""
+
+    values: Mapping[str, Any]
+    effect = Effect.RECORD
+
+    def describe(self) -> str:
+        return "the state of the last deploy would be recorded"
+
+    async def run(self, context: Context) -> None:
+        await _write(context, replace(context.history, current=replace(context.history.current, **self.values)))
+
+
+async def _write(context: Context, history: History) -> None:
+    """Write those Secrets of the history that change. Their annotations keep the cluster from deleting the images."""
+    client, stored = context.client, dict(context.history.stored)
+    for part in PARTS:
+        name, content = naming.history_secret(client.project, part), history.content(part)
+        if content == stored.get(part, {}):
+            continue
+        if content:
+            document = content_object(*name, content)
+            images = {image for entry in history.entries_in(part) for image in versions_of(entry.workloads).values()}
+            document["metadata"]["labels"] = {naming.PROJECT: client.project, ROLE: RECORD}
+            document["metadata"]["annotations"] = {f"{PREVIOUS_IMAGE}{n}": i for n, i in enumerate(sorted(images))}
+            await client.apply(document, force=True)
+        else:
+            await client.delete(name)
+        stored[part] = content
+    context.history = replace(history, stored=stored)

@@ -21,7 +21,6 @@ from typing import Any, Self, TypeVar
 
 import msgspec
 
-from cli.compose.cluster.history import History
 from cli.compose.cluster.lock import Lock, LostLockError, read_journal
 from cli.compose.cluster.objects import ProjectClient
 from cli.compose.cluster.rollout import RolloutError
@@ -74,8 +73,6 @@ class Session:
         self.origin: Origin | None = None
         # By claim, the fingerprint of its files before an update. Operations fill it through their `Context`.
         self.fingerprints: dict[str, str] = {}
-        # The project's history as the last successful plan has left it.
-        self.history = History()
         self._output = output
         self._timeout = timeout
         self._dry_run = dry_run
@@ -137,8 +134,7 @@ class Session:
     def next_number(self, state: State) -> int:
         """Return the number of the next deploy. The history's numbers count too, in case the journal was deleted."""
         numbers = [deploy.number for deploy in self.lock.journal.deploys]
-        numbers += [entry.number for entry in state.history.entries.values()]
-        return max(*numbers, *state.history.earlier) + 1
+        return max([*numbers, *(entry.number for entry in state.history.entries)]) + 1
 
     async def execute(self, plan: Plan, state: State, *, is_last: bool = False) -> None:
         """Carry out a plan that was made for this state, or print it in a dry run.
@@ -150,9 +146,7 @@ class Session:
                 self.line(line)
             return
         await self._begin(plan, state)
-        context = Context(
-            self.client, self, self._timeout, self.uploads, state.stored_history, fingerprints=self.fingerprints
-        )
+        context = Context(self.client, self, self._timeout, self.uploads, state.history, fingerprints=self.fingerprints)
         was_preemptible = False
         try:
             for wave in plan.waves():
@@ -177,7 +171,6 @@ class Session:
             is_away = isinstance(error, StatusError) and is_transient(error)
             await self._end(Result.CUT_OFF if is_away else Result.FAILED)
             raise
-        self.history = context.history
         self._has_ended_project = plan.ends_project
         await self._end(Result.SUCCEEDED if plan.is_verified else Result.APPLIED, releases=is_last)
 

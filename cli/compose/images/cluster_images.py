@@ -3,17 +3,18 @@
 A built image is named by its digest, so that a changed image replaces its pods and a rollback finds the old one.
 
 A pushed image keeps its tag, so that `kubectl rollout restart` gets the last push. Its digest goes into an annotation
-of the pods, so a deploy after a new push also replaces them.
+of the pods, so a deploy after a new push also replaces them. A rollback names that digest if the tag has moved.
 """
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from cli.compose.cluster.objects import ProjectClient, containers_of
+from cli.compose import inspected
+from cli.compose.cluster.objects import ProjectClient, containers_of, images_of
 from cli.compose.convert.conversion import ConvertedProject
 from cli.compose.ownership import Document
 from kybern.api.errors import StatusError
@@ -64,9 +65,26 @@ async def moved_tags(client: ProjectClient, workloads: Iterable[Document]) -> li
     return [name for name, digest in now.items() if digest != before[name]]
 
 
-async def lost_images(client: ProjectClient, workloads: Sequence[Document]) -> list[str]:
-    """Return the built images of these workloads that the cluster no longer has. Raises StatusError."""
+def by_digest(converted: ConvertedProject, services: Collection[str], tags: Collection[str]) -> ConvertedProject:
+    """Return the project in which these services name the digests that the `tags` had when they were applied. Pure."""
+    workloads = copy.deepcopy(converted.workloads)
+    for document in (workload.document for workload in workloads):
+        annotations = document["spec"]["template"]["metadata"].get("annotations", {})
+        images = inspected.recorded([document])
+        for number, container in enumerate(containers_of(document)):
+            key = f"{_PUSHED_DIGEST}{number}"
+            if container["name"] in services and container["image"] in tags and key in annotations:
+                container["image"] += f"@{annotations.pop(key)}"
+                if known := images.get(container["name"]):
+                    images[container["name"]] = inspected.InspectedImage(container["image"], known.facts)
+                    document["metadata"]["annotations"] |= inspected.annotations_of(images, images)
+    return replace(converted, workloads=workloads)
+
+
+async def lost_images(client: ProjectClient, workloads: Sequence[Document], tags: Collection[str]) -> list[str]:
+    """Return the built images of these workloads, and their digests of `tags`, that are gone. Raises StatusError."""
     built = {image for image in built_images(workloads, client.namespace).values() if "@" in image}
+    built |= {image for image in images_of(workloads).values() if "@" in image and image.partition("@")[0] in tags}
     if not built or (pushed := await pushed_images(client)) is None:
         return []
     return sorted(image for image in built if not any(image.endswith(each.digest) for each in pushed))

@@ -4,9 +4,6 @@ The planners are pure, so `verbs/up.py` and `verbs/rollback.py` first describe t
 `observe` for it. That sends the manifests as dry runs, finds this computer's data for new claims and its edits of
 writable folders, and checks for conflicts with other projects. The result, `Observed`, goes to the guards and the
 planner.
-
-The command that made the last deploy may not have seen its outcome. `judge_release` and `has_recovered` find that out
-later, because it decides to which release a rollback returns.
 """
 
 from __future__ import annotations
@@ -14,7 +11,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
 from functools import cached_property
 
 import msgspec
@@ -22,7 +18,6 @@ import msgspec
 from cli.compose.cluster import shutdown
 from cli.compose.cluster.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, name_of, references
 from cli.compose.cluster.parents import Inheritance
-from cli.compose.cluster.rollout import Rollout, RolloutError
 from cli.compose.cluster.state import State
 from cli.compose.convert.conversion import ConvertedProject
 from cli.compose.draft import support
@@ -40,25 +35,16 @@ from cli.compose.observe import (
     renamed_policies,
 )
 from cli.compose.observe.claim_sources import Copy
-from cli.compose.observe.dry_runs import Step, is_part, try_out
+from cli.compose.observe.dry_runs import Step, try_out
 from cli.compose.observe.folder_changes import Update
 from cli.compose.observe.leftovers import Removals
 from cli.compose.observe.servers import Servers, read_servers
 from cli.compose.ownership import COPY, Document, role_of
-from cli.compose.releases import failed_releases
-from cli.compose.releases.state_machine import Failed
-from cli.compose.releases.versions import other_images
-from cli.shared.writers import is_stopped
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.volume_binding import StorageObject
-from kybern.api.records.compose.deploys import Journal
-from kybern.api.types import Node, Pod
+from kybern.api.types import Node
 from kybern.claims import fact_reader
-from kybern.claims.users import has_ended
 from kybern.claims.whereabouts import Facts
-
-# A service that keeps crashing is ready now and then, so it counts as recovered only if it stays ready this long.
-PROBATION_SECONDS = 5.0
 
 
 @dataclass(frozen=True)
@@ -71,10 +57,7 @@ class Goal:
     mounted: Mounted
     options: ApplyOptions
     scope: Scope = field(default_factory=Scope)
-    # The objects that are removed even without --remove-orphans, if the manifests lack them.
-    unwanted: Collection[ObjectName] = ()
     inheritance: Inheritance | None = None
-    is_rollback: bool = False
 
     @cached_property
     def removals(self) -> Removals:
@@ -82,7 +65,7 @@ class Goal:
         found = leftovers.removals(self.converted, self.state, self.mounted.renamed)
         outdated = [name for name in found.outdated if name[0] not in WORKLOADS or name[1] not in self.scope.idle]
         orphans = leftovers.of_removed_services(found.orphans, self.converted, self.state)
-        outdated += [name for name in orphans if self.options.prune or name in self.unwanted]
+        outdated += orphans if self.options.prune else []
         return Removals(outdated, [name for name in orphans if name not in outdated], found.unlabelled)
 
     @property
@@ -114,9 +97,6 @@ class Observed:
     # The copies of files that no pod or workload names.
     unused_copies: Collection[ObjectName] = ()
     servers: Servers = field(default_factory=Servers)
-    # Whether the services of an unfinished deploy have become healthy since; see the function `has_recovered`.
-    has_recovered: bool = False
-    now: datetime = field(default_factory=lambda: datetime.now(UTC))
 
     @property
     def has_namespace(self) -> bool:
@@ -170,58 +150,6 @@ async def about_nodes(inspector: Inspector, goal: Goal) -> list[Note]:
         text = "no VOLUME of a new image gets a claim until a later apply can inspect the image"
         notes.append(Note("", "images", f"{text}: {inspector.obstacle}", Weight.DATA))
     return notes
-
-
-async def judge_release(
-    client: ProjectClient, state: State, journal: Journal, pods: Sequence[Pod] | None = None
-) -> State:
-    """Return the state, with the last deploy marked as failed if nobody has waited for it and it has never worked.
-
-    Call this before that deploy's pods are replaced or stopped, because they are the only evidence. They are read from
-    the cluster unless `pods` is given.
-    """
-    if (applied_at := failed_releases.applied_unseen_at(state.history, journal)) is None:
-        return state
-    if pods is None:
-        pods = msgspec.convert(await client.labelled("Pod"), list[Pod])
-    has_failed = failed_releases.has_never_worked(state.history, pods, applied_at, datetime.now(UTC))
-    return replace(state, judged_history=Failed().after(state.history)) if has_failed else state
-
-
-async def has_recovered(client: ProjectClient, state: State) -> bool:
-    """Return whether the services of a failed or interrupted deploy have become healthy after its command ended.
-
-    Such a deploy has served users, and must be recorded as successful. Otherwise the next rollback would skip it, and a
-    rollback with data would discard all that was written under it. Call this before its services are changed or
-    stopped.
-    """
-    if (revision := state.history.unfinished) is None or state.judged_history is not None:
-        return False
-    previous = state.history.previous.revision
-    # If the deploy has brought new images, a wrong "no" would lose data. So the pod templates are compared with the
-    # previous deploy's only if the images are the same.
-    is_edit = previous is not None and not other_images(revision.documents, previous)
-    for document in revision.documents:
-        present = state.owned.get(name_of(document))
-        if present is None or other_images([present], revision):
-            return False
-        if is_stopped(present) and not has_ended(present) and not is_stopped(document):
-            return False
-        # A deploy that was cut off may have left the old service, which is healthy too.
-        wanted, stored = document["spec"]["template"], present["spec"]["template"]
-        if not is_part(wanted["metadata"], stored["metadata"]):
-            return False
-        before = (each["spec"]["template"] for each in state.history.previous.workloads if is_edit)
-        # If the deploy has only removed a field, the old template still contains all of the new one. So also check that
-        # the workload does not match the old template.
-        if any(is_part(old, stored) and not (is_part(wanted, stored) and is_part(old, wanted)) for old in before):
-            return False
-    try:
-        names = list(map(name_of, revision.documents))
-        await Rollout(client, 0, lambda _: None).wait(names, steady_for=PROBATION_SECONDS)
-    except RolloutError:
-        return False
-    return True
 
 
 async def _facts(client: ProjectClient, goal: Goal, copies: Sequence[Copy]) -> Facts:

@@ -17,16 +17,26 @@ from kybern.errors import UserError
 from kybern.formatting import ago, claim_argument, several
 
 
+async def own_backups(client: ProjectClient) -> list[Backup]:
+    """Return the namespace's backups. Raises UserError and StatusError if the repository cannot be read."""
+    listed = await VolumeRequests(client.api, client.namespace, lambda _: None).backups()
+    # Leave out the backups of an earlier namespace of this name, which an administrator sees too. A tenant can write
+    # the history, and could otherwise have a rollback restore another tenant's data.
+    return [backup for backup in listed if not backup.earlier]
+
+
 async def find(client: ProjectClient, noted: Mapping[str, str], report: Report) -> dict[str, Backup]:
     """Return by claim the backups with the `noted` ids, and report from when on writes will be lost.
 
     Raises:
-        UserError, StatusError: when one is gone, or the repository cannot be read.
+        UserError, StatusError: when one was never made or is gone, or the repository cannot be read.
     """
-    listed = await VolumeRequests(client.api, client.namespace, lambda _: None).backups()
-    # Leave out the backups of an earlier namespace of this name, which an administrator sees too. A tenant can write
-    # the history, and could otherwise have a rollback restore another tenant's data.
-    by_id = {(backup.claim, backup.id): backup for backup in listed if not backup.earlier}
+    if not noted or not all(noted.values()):
+        what = several(sorted(claim for claim, each in noted.items() if not each)) or "any volume"
+        hint = "without --with-data, the data stays as it is. `kybern backup volume list` shows other backups"
+        raise UserError(f"nothing was changed, because no backup was made of {what} when that deploy was left", hint)
+    listed = await own_backups(client)
+    by_id = {(backup.claim, backup.id): backup for backup in listed}
     if claims := [claim for claim, each in noted.items() if (claim, each) not in by_id]:
         lost = [f"{noted[claim][:8]} of {claim}" for claim in claims]
         hint = f"`kybern backup volume list {claim_argument(client.namespace, claims[0])}` shows the others"

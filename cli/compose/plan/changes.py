@@ -22,7 +22,7 @@ def of_variables(workload: Document, converted: ConvertedProject, state: State) 
     present = {each["name"]: each for stored in state.workloads for each in containers_of(stored)}
     wanted = {**state.owned, **{name_of(each): each for each in converted.shared}}
     for container in (each for each in containers_of(workload) if each["name"] in present):
-        old, new = _variables(present[container["name"]], state.owned), _variables(container, wanted)
+        old, new = variables_of(present[container["name"]], state.owned), variables_of(container, wanted)
         changes = [f"{name} changes" for name in new if old.get(name, new[name]) != new[name]]
         changes += (f"{name} is added" for name in new if name not in old)
         changes += (f"{name} is removed" for name in old if name not in new)
@@ -38,7 +38,7 @@ def of_ports(converted: ConvertedProject, state: State, outdated: Iterable[Objec
             yield f"{service}: port {number}/{protocol.lower()} is no longer published"
 
 
-def _variables(container: Document, objects: Mapping[ObjectName, Document]) -> dict[str, str]:
+def variables_of(container: Document, objects: Mapping[ObjectName, Document]) -> dict[str, str]:
     """Return a container's own variables, each in the form that a plain `value` would have."""
     values = {}
     for entry in container.get("env", ()):

@@ -2,26 +2,29 @@
 
 `deletions.py` has decided which objects are deleted. A plan stores the project's record of mounts first, and then
 deletes the CronJobs, the one-off pods of `run` and of scheduled tasks, the workloads, the other objects, and last the
-namespace. `has_recovered` means that the last deploy had failed or was interrupted, and has become healthy since.
+namespace.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from msgspec import structs
+
+from cli.compose import naming
 from cli.compose.cluster import shutdown
-from cli.compose.cluster.objects import CLAIM, CRON_JOB, WORKLOADS, ObjectName, format_name
-from cli.compose.cluster.slots import EARLIER, secret_name
+from cli.compose.cluster.history import PARTS, History
+from cli.compose.cluster.objects import CLAIM, CRON_JOB, WORKLOADS, ObjectName, format_name, name_of
 from cli.compose.cluster.state import State
 from cli.compose.execute.base import Plan
 from cli.compose.execute.objects import Delete, DeleteNamespace
 from cli.compose.execute.pods import AwaitStopped, EndOneOffs
-from cli.compose.execute.records import StoreRecord
+from cli.compose.execute.records import RecordDeploy, StoreRecord
 from cli.compose.ownership import RECORD, role_of
+from cli.compose.plan import what_ran
 from cli.compose.plan.deletions import Deletion
 from cli.compose.plan.sequence import Operations
-from cli.compose.releases.state_machine import TakenDown
 from kybern.api.records.ingress.ingress_order import width
 
 
@@ -35,19 +38,17 @@ class DownOptions:
     grace: int | None = None
 
 
-def plan_down(
-    state: State, deletion: Deletion, options: DownOptions, *, owns_namespace: bool, has_recovered: bool = False
-) -> Plan:
+def plan_down(state: State, deletion: Deletion, options: DownOptions, *, owns_namespace: bool) -> Plan:
     """Plan the removal of a whole project, and of its namespace if it owns that and nothing else is left in it."""
-    operations = Operations(state, has_recovered=has_recovered)
+    operations = Operations(state)
     if state.owned:
         _end_workloads(operations, state, deletion, None, options)
     kept: set[ObjectName] = set()
-    # Keep the history, so that `--rollback` still works. Many projects are updated with `down` and `up`, and many
-    # people type `down` when an update has failed.
+    # The history is kept with the data. Many projects are updated with `down` and `up`, and then need a way back.
     if deletion.keeps_data and not options.volumes:
-        operations.note("for a later --rollback", TakenDown(set(state.owned)))
-        kept = state.history.needs | {secret_name(state.project, slot) for slot in (*state.history.entries, EARLIER)}
+        if (history := _taken_down(state)) != state.history:
+            operations.add(RecordDeploy("for a later --rollback", history))
+        kept = history.needs | {naming.history_secret(state.project, part) for part in PARTS}
     _delete_rest(operations, state, deletion, kept)
     namespace = ("Namespace", state.namespace)
     if deletion.keeps_data:
@@ -61,11 +62,19 @@ def plan_down(
     return Plan(operations.all, ends_project=True)
 
 
-def plan_removal(
-    state: State, deletion: Deletion, services: Collection[str], options: DownOptions, *, has_recovered: bool = False
-) -> Plan:
+def _taken_down(state: State) -> History:
+    """Return the history after `down`. From then on, only its last entry says what ran, and which routes led there."""
+    if state.history.current.is_down or (revision := (entry := what_ran.present_entry(state)).revision) is None:
+        return state.history
+    # An Ingress that the last deploy has applied and the cluster lacks was deleted by hand.
+    gone = {name for name in state.applied if name[0] == "Ingress" and name not in state.owned}
+    revision = structs.replace(revision, shared=[each for each in revision.shared if name_of(each) not in gone])
+    return replace(state.history, current=replace(entry, packed=revision.pack(), is_down=True, stamps={}, starts=()))
+
+
+def plan_removal(state: State, deletion: Deletion, services: Collection[str], options: DownOptions) -> Plan:
     """Plan the removal of some services."""
-    operations = Operations(state, has_recovered=has_recovered)
+    operations = Operations(state)
     _end_workloads(operations, state, deletion, services, options)
     _delete_rest(operations, state, deletion, ())
     return Plan(operations.all)

@@ -13,7 +13,7 @@ from cli.compose.cluster.objects import images_of
 from cli.compose.cluster.state import State
 from cli.compose.observe.observation import Goal
 from cli.compose.plan.data_at_risk import within_reach
-from cli.compose.releases import state_machine
+from cli.compose.releases import deploy_list
 from cli.compose.releases.versions import other_images
 from kybern.api.types import Pod
 from kybern.formatting import several
@@ -30,10 +30,7 @@ def touched_data(goal: Goal, state: State, pods: Sequence[Pod]) -> list[str]:
         return []
     newer, images = other_images(state.workloads, previous.revision), images_of(state.workloads)
     services = {service for service in newer if _may_have_run(service, images[service], pods)}
-    # An earlier failed attempt may have run a third image, whose pods have been deleted since.
-    if (attempt := goal.state.history.unfinished) is not None and not previous.has(attempt):
-        services |= other_images(attempt.documents, previous.revision) & other_images(state.workloads, attempt)
-    used = state_machine.claims_used_by_run(previous)
+    used = state.history.entries[-3].backups if previous.tried and len(state.history.earlier) > 1 else {}
     return sorted({*within_reach(goal.converted, services, state).names, *used})
 
 
@@ -46,14 +43,17 @@ def _may_have_run(service: str, image: str, pods: Sequence[Pod]) -> bool:
 
 def describe_rollbacks(touched: Sequence[str], history: History) -> str:
     """Return the advice after a failed update: `--rollback` with and without `--with-data`, and what each risks."""
+    # A `run` with the new image may have migrated the data, so the choice from before it is the one to name.
+    position = max((n for n, each in enumerate(history.earlier) if not each.tried), default=0)
+    number = history.entries[position].number
     text = (
         f"a new image may have changed the data in {several(touched)}, so nothing was rolled back. "
-        "--rollback returns to the previous apply and loses no data, but the old image must cope with any migration"
+        f"--rollback returns to deploy {number} and loses no data, but the old image must cope with any migration"
     )
-    saved = history.entries[state_machine.point_slot(history)].backups.claims
+    saved = [claim for claim, backup in deploy_list.backups_since(history, position).items() if backup]
     if saved:
         text += (
-            f". --rollback --with-data also restores {', '.join(sorted(saved))}, "
+            f". --rollback --to {number} --with-data also restores {', '.join(sorted(saved))}, "
             "and loses all that was written there since the backup before the update"
         )
     if unsaved := [name for name in touched if name not in saved]:

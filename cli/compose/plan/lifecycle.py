@@ -55,14 +55,14 @@ from kybern.errors import UserError
 from kybern.formatting import several
 
 
-def plan_stop(state: State, names: Collection[ObjectName], grace: int | None, *, has_recovered: bool = False) -> Plan:
+def plan_stop(state: State, names: Collection[ObjectName], grace: int | None) -> Plan:
     """Plan the stop of workloads. Raises UserError if that would lose data."""
     running = [state.owned[name] for name in names if not has_ended(state.owned[name])]
     # Stored (0.2.0): it gave an image's VOLUME no claim, so a database may have its files only in its container.
     if old := [name_of(each)[1] for each in running if is_legacy(each) and not is_stopped(each)]:
         problem = f"nothing was stopped: {several(old)} may have data that is only in the running container"
         raise UserError(problem, "`kybern compose up -d` finds that out, and says how to keep it")
-    operations = Operations(state, has_recovered=has_recovered)
+    operations = Operations(state)
     operations.add(*stop_in_order("", state, names, grace))
     operations.add(RequireStopped("", "not all services are known to have stopped"))
     return Plan(operations.all)

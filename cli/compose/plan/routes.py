@@ -93,12 +93,6 @@ def plan_switch(goal: Goal, changed: Collection[str], ending: Collection[str]) -
             )
         if not is_same and before.service in ending and _may_overlap(running[before.service]):
             switch.outlasting.update(_own_objects(before.service, state))
-    if goal.is_rollback:
-        # Only a rollback warns of sites that disappear. With `up`, the user has removed them from the file on purpose.
-        lost = (each.place for each in old if each.leads_to_pods and route_for(each.place, new) is None)
-        switch.warnings += (
-            f"requests to {place} will fail, because the earlier apply lacks that site" for place in lost
-        )
     # All routes of a waiting host are deferred together. If only a restricted one were, a route with a shorter path
     # might get its requests meanwhile.
     switch.deferred = {("Ingress", each.name) for each in (*old, *new) if each.place.host in waiting_hosts}

@@ -18,7 +18,6 @@ from dataclasses import dataclass
 import msgspec
 
 from cli.compose import naming
-from cli.compose.cluster.history import History
 from cli.compose.cluster.objects import ObjectName, images_of, name_of, references, replicas_of, services_of
 from cli.compose.cluster.revisions import Revision
 from cli.compose.cluster.state import State
@@ -30,7 +29,6 @@ from cli.compose.observe.observation import Goal
 from cli.compose.ownership import Document
 from cli.compose.plan import lifecycle
 from cli.compose.plan.data_at_risk import within_reach, written_claims
-from cli.compose.releases import state_machine
 from cli.compose.releases.versions import code_of, other_images, versions_of
 from kybern.api.types import Pod
 
@@ -49,16 +47,12 @@ class Proof:
         yield RequireUnchanged("the old image must not get migrated data", self.fingerprints)
 
 
-def before_update(goal: Goal, updated: set[str], history: History) -> Iterator[Operation]:
+def before_update(goal: Goal, updated: set[str]) -> Iterator[Operation]:
     """Yield the operation that takes the claims' fingerprints before an update.
 
-    It is left out if a failed deploy or a `run` may have changed the files already, since unchanged fingerprints would
-    then prove nothing.
+    It is left out if a `run` may have changed the files already, since unchanged fingerprints would then prove nothing.
     """
-    current = history.current
-    if current.revision is None or not current.has_succeeded or state_machine.claims_used_by_run(current):
-        return
-    if claims := _provable_claims(goal, updated, goal.state):
+    if not goal.state.history.current.tried and (claims := _provable_claims(goal, updated, goal.state)):
         yield TakeFingerprints("a failure is undone only if they stay so", claims)
 
 
@@ -72,7 +66,7 @@ def proof_for(goal: Goal, state: State, pods: Sequence[Pod], before: Mapping[str
         return None
     newer = other_images(state.workloads, previous)
     claims = _provable_claims(goal, newer, state)
-    # If a tag was pushed again, a rollback cannot bring its old image back, and old pods look like new ones.
+    # If a tag was pushed again, old pods look like new ones.
     same_names = images_of(state.workloads).items() & images_of(previous.documents).items()
     same_versions = versions_of(state.workloads).items() & versions_of(previous.documents).items()
     pushed_again = {service for service, _ in same_names} - {service for service, _ in same_versions}

@@ -5,13 +5,12 @@ converted project with its exact images), the *goal* (the manifests to apply, th
 command's options), and `seen` (the facts that `observe/` has read for that goal). The guards run first, and may refuse
 the deploy. The plan then has these parts:
 
-1. Back up the data that new images can change, and record the backups for `--rollback --with-data`.
+1. Back up the data that new images can change.
 2. Tag the uploaded images, store the project's *record* (its decisions about mounts and images), and fill new claims.
-3. Enter the deploy's manifests, called its *revision*, in the project's history as unfinished.
+3. Enter the backups and the deploy's manifests, called its *revision*, in the project's history.
 4. Create, change and delete the objects (`objects.py`).
-5. Wait until the services are healthy, if the user asks for that or a failure would be rolled back.
-6. Mark the revision as successful, and delete the copies of mounted files that nothing needs.
-7. Without step 5, wait until the new containers run, as Docker does.
+5. Mark the revision as applied, and delete the copies of mounted files that nothing needs.
+6. Wait until the new containers run, as Docker does, or until they are healthy.
 
 An *idle* service gets its Secrets and claims but no workload, as the service of a `run` does.
 docs/design/compose-plans.md says what a kill after each step leaves.
@@ -27,7 +26,6 @@ from msgspec import structs
 from cli.compose import naming
 from cli.compose.cluster.objects import POLICY, name_of
 from cli.compose.cluster.revisions import Revision, Stamp
-from cli.compose.cluster.rollout import pending
 from cli.compose.cluster.state import State
 from cli.compose.convert.conversion import ConvertedProject
 from cli.compose.convert.https.ingresses import with_maintenance_of
@@ -35,7 +33,7 @@ from cli.compose.draft import partial_apply, support
 from cli.compose.draft.draft import Draft
 from cli.compose.execute.base import Plan
 from cli.compose.execute.data import Fill, NoteFiles, SendFiles
-from cli.compose.execute.records import ForgetSavedRecord, NameImages
+from cli.compose.execute.records import ForgetSavedRecord, NameImages, NoteProgress, RecordDeploy
 from cli.compose.load.definitions import fields_of
 from cli.compose.load.project import Project
 from cli.compose.mounted import Record
@@ -43,13 +41,11 @@ from cli.compose.observe import claim_sources
 from cli.compose.observe.observation import Goal, Observed
 from cli.compose.ownership import Document
 from cli.compose.plan import rename_or_copy, rollback_point, untouched
-from cli.compose.plan.data_at_risk import find_new_images, updated_services
+from cli.compose.plan.data_at_risk import find_new_images, updated_services, within_reach
 from cli.compose.plan.guards.demands import Demands, check_goal
 from cli.compose.plan.objects import await_start, change_objects, last_wait, remove_unused_copies
 from cli.compose.plan.sequence import Operations
-from cli.compose.releases import state_machine
-from cli.compose.releases.state_machine import Begun, Succeeded
-from cli.compose.releases.versions import versions_of
+from cli.compose.releases.versions import short, versions_of
 
 
 def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Sequence[str] = ()) -> Plan:
@@ -62,23 +58,16 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     without_idle = partial_apply.limit_to(converted, state, (scope.chosen or converted.services) - scope.idle)
     pins = draft.pins.to_record(draft.converted, converted)
     revision = Revision.of(replace(without_idle, record=structs.replace(without_idle.record, images=pins)))
-    repeats = state.history.current.has(revision)
-    operations = Operations(state, has_recovered=seen.has_recovered and not repeats)
     # A stamp has the digests by which the next deploy tells whether the user has edited a workload.
     stamps = draft.stamps(without_idle)
-    # After a successful deploy, one that changes no service only amends the history's current entry, so that
-    # `--rollback` keeps its target.
-    amends = operations.history.current.has_succeeded and not _changes_services(goal, demands, stamps)
-
     new_images = find_new_images(draft, converted)
     updated = updated_services(draft, converted) | (new_images.keys() - scope.idle)
     run_only_images = {service: image for service, image in new_images.items() if service not in updated}
-    operations.note("a newer image runs again", *state_machine.end_restored_phase(operations.history))
-    if updated:
-        rollback_point.before_update(operations, draft, goal, updated, seen.now)
-    elif not amends and not repeats:
-        operations.note("no image changes", *state_machine.keep_point_through_edit(operations.history, state.workloads))
+    changes = _changes_services(goal, demands, stamps)
+    history = rollback_point.record_deploy(goal, revision, stamps, number, draft.pins, updated=updated, changes=changes)
+    operations = Operations(state)
     if goal.options.backup:
+        operations.add(*rollback_point.before_update(goal, updated, history))
         # A new service that only `run` starts is not an update. Its data is still backed up before each image's first
         # use.
         untried = [
@@ -87,22 +76,21 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
         operations.add(*rollback_point.back_up(converted, untried, state, is_required=False))
     if uploaded:
         operations.add(NameImages("a dry run does not build", uploaded))
-    record = record_of(goal, without_idle, pins)
+    record = _record_of(goal, without_idle, pins)
     rules = max(record.rules, support.rules_needed(without_idle, converts_anew=draft.converts_anew(without_idle)))
     record = structs.replace(record, rules=rules, run_images=record.run_images | run_only_images)
     record = rename_or_copy.take_data(operations, goal, demands, record)
-    record = copy_data(operations, goal, seen, record)
+    record = _copy_data(operations, goal, seen, record)
     self_reverting = auto_rollback_services(draft.project)
-    if (goal.options.atomic or self_reverting) and not scope.idle:
-        operations.add(*untouched.before_update(goal, updated, operations.history))
+    if (goal.options.atomic or self_reverting) and not scope.idle and history.current.number == number:
+        operations.add(*untouched.before_update(goal, updated))
 
-    is_recorded = state_machine.is_recorded(operations.history, is_run=bool(scope.idle))
-    is_failed = not repeats and state_machine.leaves_failure(operations.history, _left_unhealthy(goal, demands))
-    if is_recorded:
-        operations.note("for --rollback", Begun(revision, stamps, number, amends, bool(updated)))
-        if not operations.history.current.packed:
-            operations.tell("The project's configs and secrets are too large to be kept for a later --rollback.")
-    operations.add(*change_objects(goal, seen, demands, operations.history.previous))
+    at_risk = [c for c in within_reach(converted, updated, state).claims if c not in history.previous.backups]
+    if history != state.history or at_risk:
+        operations.add(RecordDeploy("for --rollback", history, at_risk))
+    if not history.current.packed:
+        operations.tell("The project's configs and secrets are too large to be kept for a later --rollback.")
+    operations.add(*change_objects(goal, seen, demands, history.previous))
     record = rename_or_copy.finish(operations, goal, record)
     operations.store("the services have them now", record)
     # After an unfinished deploy, all services with `failure_action: rollback` count, changed or not: the command that
@@ -111,27 +99,20 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
         self_reverting if state.history.unfinished and not scope.idle else self_reverting & demands.changed_workloads
     )
     may_go_back = goal.options.atomic or bool(at_stake)
-    if waits := goal.options.wait or may_go_back:
-        operations.add(last_wait(goal, demands, may_go_back=may_go_back))
-    if is_recorded:
-        operations.note("for --rollback", *(() if is_failed else [Succeeded()]))
-        operations.add(*remove_unused_copies(seen, {*revision.needs, *operations.history.needs}))
-    if not waits:
-        operations.add(*await_start(goal, demands))
-    revision_number = operations.history.current.number if is_recorded else 0
-    return Plan(operations.all, demands.notes, revision_number, image_changes(state, revision), is_verified=waits)
-
-
-def _left_unhealthy(goal: Goal, demands: Demands) -> list[Document]:
-    """Return the workloads that are not healthy, and that the deploy neither changes, removes nor waits for."""
-    waits = goal.options.wait or goal.options.atomic
-    awaited = {name_of(each) for each in goal.scope.covered(goal.converted)} if waits else set()
-    handled = {name for _, name in (*awaited, *goal.removals.outdated)} | demands.changed_workloads
-    return [each for each in goal.state.workloads if name_of(each)[1] not in handled and pending(each)]
+    waits = goal.options.wait or may_go_back
+    ending = [last_wait(goal, demands, may_go_back=may_go_back)] if waits else list(await_start(goal, demands))
+    # A deploy that may be rolled back stays unfinished during its wait, so that it is if the command is typed again.
+    operations.add(*ending if may_go_back else ())
+    if not history.current.is_applied and not (scope.idle and state.history.unfinished):
+        operations.add(NoteProgress("it has made its changes", {"is_applied": True}))
+    operations.add(*remove_unused_copies(seen, {*revision.needs, *history.needs}))
+    operations.add(*() if may_go_back else ending)
+    changed_images = image_changes(state, revision)
+    return Plan(operations.all, demands.notes, history.current.number, changed_images, is_verified=waits)
 
 
 def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp]) -> bool:
-    """Return whether the deploy changes anything that a rollback would undo. For a `run`, only workloads count."""
+    """Return whether the deploy changes anything but maintenance. For a `run`, only workloads count."""
     if goal.scope.idle:
         return bool(demands.changed_workloads)
     changed = {name for name, step in demands.steps.items() if step.changes} - goal.converted.rehashed
@@ -140,7 +121,7 @@ def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp])
     current = goal.state.history.current
     is_edited = any(name not in stamps or stamps[name].source != old.source for name, old in current.stamps.items())
     # Stored (0.6.0): later versions generate other policies from the same file, and other Services than 0.4.0. That
-    # must not count as a deploy, which would overwrite `previous`.
+    # must not count as a deploy, which `--rollback` would then undo.
     if not is_edited:
         changed = {name for name in changed if name[0] != POLICY}
     if not current.number and not is_edited:
@@ -163,7 +144,7 @@ def _only_connects(document: Document) -> bool:
     return bool(document["kind"] == "Service" and document["spec"].get("type", "ClusterIP") == "ClusterIP")
 
 
-def record_of(goal: Goal, applied: ConvertedProject, pins: dict[str, str]) -> Record:
+def _record_of(goal: Goal, applied: ConvertedProject, pins: dict[str, str]) -> Record:
     """Return the project's record after a deploy, with its image pins and each service's last image.
 
     `applied` lacks the workloads that the goal only prepares for a `run`.
@@ -185,7 +166,7 @@ def record_of(goal: Goal, applied: ConvertedProject, pins: dict[str, str]) -> Re
     )
 
 
-def copy_data(operations: Operations, goal: Goal, seen: Observed, final: Record) -> Record:
+def _copy_data(operations: Operations, goal: Goal, seen: Observed, final: Record) -> Record:
     """Add the operations that record the mounts and then fill the new claims. Returns the record to store at the end.
 
     The record is stored before a copy begins, so that it also lists a copy that is interrupted.
@@ -216,15 +197,10 @@ def image_changes(state: State, revision: Revision) -> list[str]:
     lines = []
     for service, image in versions_of(revision.documents).items():
         if service not in before:
-            lines.append(f"{service}: {_short(image)}")
+            lines.append(f"{service}: {short(image)}")
         elif before[service] != image:
-            lines.append(f"{service}: {_short(before[service])} -> {_short(image)}")
+            lines.append(f"{service}: {short(before[service])} -> {short(image)}")
     return lines
-
-
-def _short(image: str) -> str:
-    name, _, digest = image.partition("@sha256:")
-    return f"{name}@{digest[:12]}" if digest else name
 
 
 def auto_rollback_services(project: Project) -> set[str]:

@@ -71,3 +71,9 @@ def other_images(workloads: Iterable[Document], revision: Revision) -> set[str]:
     """Return the services of these workloads whose image or mounted code differs from what a revision had."""
     earlier = releases_of(revision.documents)
     return {service for service, release in releases_of(workloads).items() if earlier.get(service) != release}
+
+
+def short(version: str) -> str:
+    """Return an image with only the beginning of its digest."""
+    name, _, digest = version.partition("@sha256:")
+    return f"{name}@{digest[:12]}" if digest else name

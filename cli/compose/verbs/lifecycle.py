@@ -19,7 +19,6 @@ from cli.compose.execute.session import Session
 from cli.compose.images import cluster_images
 from cli.compose.load.project import Project
 from cli.compose.notes import Output, require_no_blockers
-from cli.compose.observe.observation import has_recovered, judge_release
 from cli.compose.ownership import is_applied
 from cli.compose.plan import deletions
 from cli.compose.plan.down import DownOptions, plan_down, plan_removal
@@ -101,7 +100,7 @@ class Lifecycle:
         flags = _given({"--volumes": volumes, "--all-data": all_data, "--remove-orphans": orphans})
         async with self._session(scope.command("down", *flags)) as session:
             await check_origin(session, scope.project, deletes_data=volumes)
-            state = await _read_judged_state(session)
+            state = await read_state(session.client)
             names = _workloads_to_remove(scope, state, orphans=orphans)
             left = sorted(name_of(each)[1] for each in state.workloads if name_of(each) not in names)
             if not left and not scope.names:
@@ -118,7 +117,7 @@ class Lifecycle:
         """Remove those services of the scope that are stopped or have ended. Unlike `down`, leave their dependents."""
         async with self._session(scope.command("rm", *_given({"--stop": stop}))) as session:
             await check_origin(session, scope.project)
-            state = await _read_judged_state(session)
+            state = await read_state(session.client)
             chosen = (state.owned[name] for name in scope.to_remove(state))
             names = [name_of(each) for each in chosen if stop or is_stopped(each) or has_ended(each)]
             stops = plan_stop(state, names, None).operations if stop else ()
@@ -137,14 +136,8 @@ class Lifecycle:
 
 async def stop_within(session: Session, scope: Scope, grace: int | None = None) -> None:
     """Stop services as `Lifecycle.stop` does, within a session that already holds the lock."""
-    state = await _read_judged_state(session)
-    recovered = await has_recovered(session.client, state)
-    await session.execute(plan_stop(state, scope.workloads(state), grace, has_recovered=recovered), state)
-
-
-async def _read_judged_state(session: Session) -> State:
-    """Read the project, and find out whether its last deploy has never worked, while that deploy's pods still exist."""
-    return await judge_release(session.client, await read_state(session.client), session.lock.journal)
+    state = await read_state(session.client)
+    await session.execute(plan_stop(state, scope.workloads(state), grace), state)
 
 
 def _given(flags: Mapping[str, bool]) -> list[str]:
@@ -173,8 +166,7 @@ async def _plan_down(client: ProjectClient, state: State, project: Project | Non
         all_data=options.all_data,
     )
     if deletion.keeps_data:
-        recovered = await has_recovered(client, state)
-        return plan_down(state, deletion, options, owns_namespace=False, has_recovered=recovered)
+        return plan_down(state, deletion, options, owns_namespace=False)
     try:
         namespace = await client.find(("Namespace", client.namespace))
     except StatusError as error:
@@ -195,4 +187,4 @@ async def _plan_removal(
     deletion = deletions.plan_service_deletion(
         state, names, facts, volumes=options.volumes, all_data=options.all_data, named=named
     )
-    return plan_removal(state, deletion, services, options, has_recovered=await has_recovered(client, state))
+    return plan_removal(state, deletion, services, options)

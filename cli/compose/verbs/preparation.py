@@ -46,7 +46,7 @@ from cli.compose.load.project import Project
 from cli.compose.notes import Note
 from cli.compose.observe import docker_hostnames
 from cli.compose.observe.claim_sources import Copy
-from cli.compose.observe.observation import Goal, judge_release
+from cli.compose.observe.observation import Goal
 from cli.data.volumes.volume_requests import VolumeRequests
 from cli.shared.reporting import warning
 from kybern.api.errors import Reason, StatusError
@@ -113,7 +113,7 @@ class Preparer:
                 settings = replace(settings, https=settings.https.on_top_of(inheritance.state.owned))
         else:
             state = await parents.with_originals_tasks(client, state)
-        salts = (stamp.salt for entry in state.history.entries.values() for stamp in entry.stamps.values())
+        salts = (stamp.salt for entry in reversed(state.history.entries) for stamp in entry.stamps.values())
         settings = replace(settings, salt=next(filter(None, salts), secrets.token_hex(16)))
         settings = replace(settings, last_manifests=state.last_manifests)
         settings = renames.on_top_of(settings, state, project, options.renames)
@@ -131,7 +131,6 @@ class Preparer:
         is_whole = not options.services and not options.idle
         orphans = images_of(state.workloads).keys() - converted.services if is_whole or options.prune else set()
         scope = partial_apply.fit_scope(scope, state, {*orphans, *settings.mounted.renamed})
-        state = await judge_release(client, state, self._session.lock.journal, reading.pods)
         pushed = reading.pushed if cluster_images.unbuilt_images(converted) else ()
         if isinstance(pushed, StatusError):
             raise pushed

@@ -15,7 +15,7 @@ A *goal* is the draft's manifests with the project's present state and the comma
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
@@ -31,18 +31,16 @@ from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.draft.draft import Draft
 from cli.compose.draft.options import ApplyOptions, Recreate
 from cli.compose.execute.base import Plan
-from cli.compose.execute.fingerprints import read_fingerprints
-from cli.compose.execute.records import ChangeHistory, StoreRecord
+from cli.compose.execute.records import StoreRecord
 from cli.compose.execute.session import Session
 from cli.compose.images import docker_builds
 from cli.compose.load.project import Project
 from cli.compose.notes import BlockedError, Output
 from cli.compose.observe.checkout import commit_of
-from cli.compose.observe.observation import Goal, Observed, about_nodes, has_recovered, observe
+from cli.compose.observe.observation import Goal, Observed, about_nodes, observe
 from cli.compose.plan.guards.demands import check_goal
 from cli.compose.plan.sequence import Operations
 from cli.compose.plan.up import auto_rollback_services, plan_up
-from cli.compose.releases.state_machine import RunWasHarmless
 from cli.compose.verbs import rollback
 from cli.compose.verbs.namesakes import check_origin
 from cli.compose.verbs.preparation import Preparer
@@ -63,9 +61,6 @@ class Applier:
         self._options = options
         self._client = client
         self._session = partial(Session, client, output, timeout=options.timeout, dry_run=options.dry_run)
-        # By claim, the fingerprints and the backups from before a `run` with a new image.
-        self._fingerprints: Mapping[str, str] = {}
-        self._backups: Mapping[str, str] = {}
 
     async def apply(self, project: Project, settings: ConvertOptions, namespace: str = "") -> ConvertedProject:
         """Make the cluster run the project, and return its final manifests. `namespace` is as for `convert`."""
@@ -97,22 +92,7 @@ class Applier:
                 if advice := await rollback.after_failure(session, goal, error, is_asked=is_asked):
                     error.hint = "; ".join(filter(None, (error.hint, advice)))
                 raise
-            self._fingerprints, self._backups = session.fingerprints, session.history.current.backups.claims
             return goal.converted
-
-    async def note_end_of_run(self) -> None:
-        """After a `run` with a new image, record in the history if it has changed no file in the claims.
-
-        Such a run might have migrated the data, so the backups from before it remain the rollback point. If it has only
-        read, they must not: a rollback of the next update would discard everything that was written since the run.
-        """
-        before = self._fingerprints
-        if not before or before.keys() != self._backups.keys():
-            return
-        if await read_fingerprints(self._client, before) == before:
-            async with self._session(self._options.command()) as session:
-                change = ChangeHistory("no file has changed", RunWasHarmless(self._backups), is_optional=True)
-                await session.execute(Plan([change]), await read_state(session.client))
 
     async def roll_back(self) -> None:
         """Roll the project back to an earlier deploy, and with the option `restore` also its data."""
@@ -185,7 +165,6 @@ async def _plan(session: Session, preparer: Preparer, draft: Draft) -> tuple[Goa
             of_namespace = {name: step for name, step in first.steps.items() if name[0] == "Namespace"}
             seen = replace(seen, steps={**seen.steps, **of_namespace})
     seen = replace(seen, notes=[*seen.notes, *preparer.about_platforms(goal)])
-    seen = replace(seen, has_recovered=await has_recovered(client, goal.state))
     try:
         return goal, plan_up(draft, goal, seen, session.next_number(goal.state), images)
     except BlockedError:

@@ -37,8 +37,6 @@ class Comparison:
     outdone: Sequence[Way]
     # Whether the way leads to a page or port of an existing workload that was not reachable before.
     is_first: bool
-    # Whether such a first way only replaces an ending way of the same kind, which admitted all of the same clients.
-    is_moved: bool = False
 
     @property
     def is_gain(self) -> bool:
@@ -108,7 +106,6 @@ def compare(
             taken = {each.workload for way in _sites(ways) for each in by_address[way.url]}.intersection(ended)
             gone = [each for each in ended if renamed.get(each, each) not in later]
             replaced = [way for other in sorted(taken) or gone for way in _sites(earlier[other])]
-        ending = [way for way in known if way.address and (way.url or way.address) not in served]
         site_ports = _site_ports(known, ways)
         for way in ways:
             at_address = by_address[way.url or way.address]
@@ -127,8 +124,7 @@ def compare(
             outdone = [each for group in (*own, *of_others) for each in _outdone(way, group, served)]
             rivals = [each for group in (*own, *of_others) for each in group]
             is_first = is_first and bool(predecessors)
-            is_moved = is_first and any(e.door is way.door and e.audience.includes(way.audience) for e in ending)
-            yield Comparison(way, rivals, outdone, is_first, is_moved and not outdone)
+            yield Comparison(way, rivals, outdone, is_first)
 
 
 def _sites(ways: Iterable[Way] | None) -> list[Way]:

@@ -72,8 +72,8 @@ class Shop:
             applier = Applier(self.client, options or ApplyOptions(), self)
             await applier.apply(load(LoadOptions([file], name="shop")), ConvertOptions(**settings))
 
-    async def roll_back(self) -> None:
-        await Applier(self.client, ApplyOptions(), self).roll_back()
+    async def roll_back(self, **options: Any) -> None:
+        await Applier(self.client, ApplyOptions(**options), self).roll_back()
 
     async def delete(self, *, volumes: bool = True) -> None:
         """`kybern compose --profile '*' down --remove-orphans` beside the last file."""

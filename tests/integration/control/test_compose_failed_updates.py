@@ -7,7 +7,6 @@ import pytest
 from cli.compose.cluster.rollout import Rollout, RolloutError
 from cli.compose.execute.objects import Apply
 from cli.compose.execute.pods import AwaitHealthy
-from cli.compose.observe import observation
 from cli.compose.verbs.up import ApplyOptions
 from kybern import reasons
 from kybern.api.kinds.apps import DEPLOYMENTS
@@ -20,7 +19,6 @@ LIMITS = "mem_limit: 1024m, cpus: 1.0"
 
 @pytest.fixture
 async def shop(tmp_path, monkeypatch):
-    monkeypatch.setattr(observation, "PROBATION_SECONDS", 0)
     async with open_shop(tmp_path, monkeypatch) as opened:
         await opened.apply(f"command: [good], {LIMITS}")
         yield opened
@@ -39,7 +37,7 @@ def fail_waits(monkeypatch, count):
 
 
 @pytest.mark.parametrize("edit", [f"command: [bad], {LIMITS}", LIMITS], ids=["changed", "removed"])
-async def test_an_undone_edit_is_no_success_when_the_old_service_comes_back_late(shop, monkeypatch, edit):
+async def test_an_undone_edit_is_not_returned_to_when_the_old_service_comes_back_late(shop, monkeypatch, edit):
     fail_waits(monkeypatch, 2)
     with pytest.raises(UserError, match="not healthy"):
         await shop.apply(edit, options=ApplyOptions(atomic=True))
@@ -53,7 +51,7 @@ async def test_the_advice_after_going_back_names_no_pod_that_is_gone(shop, monke
     fail_waits(monkeypatch, 1)
     with pytest.raises(UserError, match="kybern logs deployment/db -n shop --since 1h") as raised:
         await shop.apply("command: [bad]", options=ApplyOptions(atomic=True))
-    assert raised.value.hint == "the project is back at the previous apply"
+    assert raised.value.hint == "the services are back at deploy 1"
 
 
 @pytest.mark.parametrize("operation", [Apply, AwaitHealthy])

@@ -58,7 +58,8 @@ async def test_deploys_are_listed_without_values_and_a_rollback_names_one(shop, 
     assert await typed("up -d", 2) == ("web: variables: PASSWORD changes, X changes\nweb changed\n", "")
     assert "cpuset" in (await typed("up -d --all-notes")).err
     await typed("up -d", 3)
-    assert "it can name 1, 2, 3" in (await typed("up --rollback --to 9", code=1)).err
+    listed = (await typed("up --rollback --to 9", code=1)).out.splitlines()
+    assert [(line[:6], line[-14:]) for line in listed] == [("--to 2", "web gets web:2"), ("--to 1", "web gets web:1")]
     await typed("up --rollback --to 1")
     assert images_of([shop.read(resources.DEPLOYMENTS, "web")]) == {"web": "web:1"}
     rows = (await typed("history")).out.splitlines()[1:]

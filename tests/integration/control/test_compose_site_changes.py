@@ -3,7 +3,6 @@
 import asyncio
 import json
 from datetime import timedelta
-from unittest.mock import AsyncMock
 
 import pytest
 from cryptography import x509
@@ -14,10 +13,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cli.compose.cluster.objects import ProjectClient
 from cli.compose.convert.https.ingresses import place_of
 from cli.compose.convert.https_choices import HttpsChoices, Site
-from cli.compose.execute.objects import Apply
 from cli.compose.verbs.up import ApplyOptions
 from kybern import pki
-from kybern.api.kinds.networking import NETWORK_POLICIES
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.records.ingress.ingress_order import is_guarded
 from kybern.api.resources import DEPLOYMENTS, INGRESSES, SECRETS, SERVICES
@@ -66,7 +63,6 @@ async def test_a_rollback_publishes_no_way_around_a_password(tmp_path, monkeypat
         await up(shop, {**PROTECTED, "port": 80}, more="ports: ['2222:22']")
         await shop.roll_back()
         assert [port["port"] for port in shop.read(SERVICES, "web-published")["spec"]["ports"]] == [2222]
-        assert "on port 8080, without its password or login. That stays closed" in " ".join(shop.said.split())
 
 
 async def test_a_rollback_keeps_a_port_that_has_moved_to_localhost(tmp_path, monkeypatch):
@@ -76,18 +72,6 @@ async def test_a_rollback_keeps_a_port_that_has_moved_to_localhost(tmp_path, mon
         await shop.roll_back()
         assert shop.has(SERVICES, "db-localhost")
         assert not shop.has(SERVICES, "db-published")
-
-
-async def test_a_rollback_brings_back_the_site_that_an_interrupted_apply_has_removed(tmp_path, monkeypatch):
-    async with open_shop(tmp_path, monkeypatch) as shop:
-        await up(shop, "a.test")
-        with monkeypatch.context() as patched:
-            patched.setattr(Apply, "run", AsyncMock(side_effect=UserError("cut off")))
-            with pytest.raises(UserError, match="cut off"):
-                await up(shop, "b.test")
-        assert not shop.has(INGRESSES, "a.test")
-        await shop.roll_back()
-        assert shop.has(INGRESSES, "a.test")
 
 
 async def test_a_dry_run_says_what_would_open(tmp_path, monkeypatch):
@@ -136,16 +120,15 @@ def key_pair(host):
     return signed.public_bytes(Encoding.PEM) + key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
-@pytest.mark.parametrize(("second", "kept"), [("a.test", 1), ("b.test", 0)])
-async def test_a_rollback_keeps_a_renewed_certificate_of_the_same_host(tmp_path, monkeypatch, second, kept):
+async def test_a_rollback_keeps_a_renewed_certificate(tmp_path, monkeypatch):
     async with open_shop(tmp_path, monkeypatch) as shop:
         versions = []
-        for host in ("a.test", second):
+        for host in ("a.test", "a.test"):
             (tmp_path / "pair").write_bytes(key_pair(host))
             await up(shop, {"host": host, "certificate": "pair"})
             versions.append(shop.read(SECRETS, "https-certificate-pair.shop")["data"])
         await shop.roll_back()
-        assert shop.read(SECRETS, "https-certificate-pair.shop")["data"] == versions[kept]
+        assert shop.read(SECRETS, "https-certificate-pair.shop")["data"] == versions[1] != versions[0]
 
 
 async def test_up_of_another_service_does_not_remove_sites_because_of_a_mistake(tmp_path, monkeypatch):
@@ -167,22 +150,6 @@ async def test_false_names_what_is_left_of_a_password_that_was_added_by_hand(tmp
         assert f"annotate ingress/a.test {NGINX}auth-type-`" in shop.said
 
 
-@pytest.mark.parametrize(
-    ("earlier", "is_kept"),
-    [("[ADMIN_PASSWORD]", True), ("{ADMIN_PASSWORD: ''}", True), ("[]", False)],
-    ids=["unset", "empty", "not in the file"],
-)
-async def test_a_rollback_keeps_a_secret_variable_that_had_no_value(tmp_path, monkeypatch, earlier, is_kept):
-    async with open_shop(tmp_path, monkeypatch) as shop:
-        await shop.apply(f"environment: {earlier}")
-        await shop.apply("environment: {ADMIN_PASSWORD: secret}, command: [newer]")
-        await shop.roll_back()
-        (container,) = shop.read(DEPLOYMENTS, "db")["spec"]["template"]["spec"]["containers"]
-        assert "args" not in container
-        assert any("valueFrom" in entry for entry in container.get("env", ())) == is_kept
-        assert shop.has(SECRETS, "db-environment") == is_kept
-
-
 async def test_a_rollback_does_not_widen_a_labels_list_of_addresses(tmp_path, monkeypatch):
     labels = (
         "expose: [80], labels: {traefik.http.routers.a.rule: 'Host(`a.test`)', traefik.http.routers.a.middlewares: m, "
@@ -194,26 +161,6 @@ async def test_a_rollback_does_not_widen_a_labels_list_of_addresses(tmp_path, mo
         await shop.roll_back()
         annotations = shop.read(INGRESSES, "a.test")["metadata"]["annotations"]
         assert annotations[f"{NGINX}allowlist-source-range"] == "192.0.2.0/28"
-
-
-@pytest.mark.parametrize("newer", ["8080:3000", "3000:3000"])
-async def test_a_rollback_brings_back_a_port_that_the_release_has_only_moved(tmp_path, monkeypatch, newer):
-    isolating = "  db: {image: b, ports: ['127.0.0.1:5432:5432']}"
-    async with open_shop(tmp_path, monkeypatch) as shop:
-        await shop.apply("ports: ['8080:80']", isolating, name="web")
-        await shop.apply(f"ports: ['{newer}']", isolating, name="web")
-        await shop.roll_back()
-        assert [port["port"] for port in shop.read(SERVICES, "web-published")["spec"]["ports"]] == [8080]
-        (rule,) = shop.read(NETWORK_POLICIES, "published-web")["spec"]["ingress"]
-        assert [port["port"] for port in rule["ports"]] == [80]
-
-
-async def test_a_rollback_names_the_port_of_a_service_that_comes_back(tmp_path, monkeypatch):
-    async with open_shop(tmp_path, monkeypatch) as shop:
-        await shop.apply("expose: [5432]", "  adminer: {image: b, ports: ['8081:80']}")
-        await shop.apply("expose: [5432]", options=ApplyOptions(prune=True))
-        await shop.roll_back()
-        assert "adminer is now open to everybody on port 8081" in shop.said
 
 
 async def test_a_rollback_opens_no_port_of_a_service_that_was_renamed_and_protected(tmp_path, monkeypatch):

@@ -9,15 +9,16 @@ from pathlib import Path
 
 import msgspec
 
+from cli.compose import naming
+from cli.compose.cluster.history import PARTS, History
 from cli.compose.cluster.objects import name_of
 from cli.compose.cluster.revisions import Revision
-from cli.compose.cluster.slots import CURRENT, EARLIER, PREVIOUS, SUCCEEDED, secret_name
 from cli.compose.convert.https.ingresses import restrictions_in
-from cli.compose.draft.options import ApplyOptions
+from cli.compose.convert.service.config_objects import content_object
 from cli.compose.notes import Weight
 from cli.compose.ownership import Document
 from cli.compose.plan.guards import moved_out
-from cli.compose.plan.rollback import choose_target
+from cli.compose.releases import deploy_list
 from cli.shared.writers import is_stopped, replicas_before
 from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
@@ -68,21 +69,21 @@ def test_the_journal_lists_every_deploy_and_is_written_back_whole(stored):
 
 
 @each_release_with(Format.DEPLOY_HISTORY)
-def test_the_secrets_of_the_history_are_written_back_whole(stored):
-    state = stored.project_state("blog")
-    for slot in (CURRENT, PREVIOUS, EARLIER):
-        assert state.history.secret("blog", slot)["data"] == state.owned[secret_name("blog", slot)]["data"], slot
+def test_the_history_is_written_back_whole(stored):
+    history = stored.project_state("blog").history
+    secrets = (content_object(*naming.history_secret("blog", part), history.content(part)) for part in PARTS)
+    assert History.of("blog", {name_of(each): each for each in secrets}) == history
 
 
 @each_release_with(Format.DEPLOY_HISTORY)
 def test_a_rollback_reaches_each_deploy_by_its_number(stored):
-    state, journal = stored.project_state("blog"), Journal.of(journal_data(stored, "blog"))
-    for number, edition, slot in ((1, "first", ""), (2, "second", PREVIOUS), (3, "third", CURRENT)):
-        target = choose_target(state, journal, ApplyOptions(to=number))
-        assert target.slot == slot
-        assert editions_in(target.revision) == [edition]
+    state = stored.project_state("blog")
+    assert deploy_list.before_last_deploy(state.history) == deploy_list.numbered(state.history, 2)
+    for number, edition in enumerate(("first", "second", "third"), 1):
+        revision = state.history.entries[deploy_list.numbered(state.history, number)].revision
+        assert editions_in(revision) == [edition]
         # The three deploys differ only in a variable, so each revision has the same objects.
-        assert set(map(name_of, target.revision.as_project("blog", "blog").manifests())) == state.last_manifests.keys()
+        assert set(map(name_of, revision.as_project("blog", "blog").manifests())) == state.last_manifests.keys()
 
 
 @each_release_with(Format.COMPOSE_SITES)
@@ -152,7 +153,7 @@ def test_a_node_keeps_the_files_of_a_moved_out_claim_and_starts_no_service_on_th
 
 
 @each_release_with(Format.COMPOSE_RELEASE_STATES)
-def test_the_entries_of_a_history_say_that_their_deploys_have_succeeded(stored):
+def test_the_entries_of_a_history_say_that_their_deploys_were_applied(stored):
     state = stored.project_state("blog")
-    assert all(SUCCEEDED in state.owned[secret_name("blog", slot)]["data"] for slot in (CURRENT, PREVIOUS))
+    assert all(entry.is_applied for entry in state.history.entries)
     assert editions_in(state.history.previous.revision) == ["second"]

@@ -7,9 +7,7 @@ from datetime import timedelta
 import msgspec
 
 from cli.compose.cluster.objects import images_of, name_of
-from cli.compose.draft.options import ApplyOptions
-from cli.compose.plan.rollback import choose_target
-from kybern.api.records.compose.deploys import Journal
+from cli.compose.releases import deploy_list
 from kybern.api.records.users import accounts, credentials
 from kybern.api.types import Object
 from kybern.api.types.rbac import RoleBinding
@@ -50,9 +48,12 @@ def test_a_removed_machines_certificate_stays_revoked(stored):
 def test_a_compose_project_has_its_pin_its_task_and_the_backup_for_a_rollback(stored):
     state = stored.project_state("site")
     assert state.record.images["localhost:5000/cache:1"].startswith("localhost:5000/cache:1@sha256:")
-    target = choose_target(state, Journal(), ApplyOptions(restore=True))
-    assert images_of(target.revision.documents)["web"].startswith("kybern/hello:1")
-    assert list((stored.folder / "backups").rglob(f"snapshots/{target.entry.backups.claims['pages']}*"))
+    position = deploy_list.before_last_deploy(state.history)
+    target, backups = state.history.entries[position], deploy_list.backups_since(state.history, position)
+    assert deploy_list.numbered(state.history, target.number) == position
+    assert images_of(target.workloads)["web"].startswith("kybern/hello:1")
+    assert backups["pages"]
+    assert list((stored.folder / "backups").rglob(f"snapshots/{backups['pages']}*"))
     (task,) = (task for workload in target.revision.workloads for task in workload.cron_jobs)
     assert task["spec"]["schedule"] == state.owned[name_of(task)]["spec"]["schedule"] == "0 3 1 1 *"
 

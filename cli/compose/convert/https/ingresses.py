@@ -6,7 +6,6 @@ and guards use these functions to compare the Ingresses in the cluster with thos
 
 from __future__ import annotations
 
-import copy
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -115,20 +114,3 @@ def as_entry(place: Place, annotations: Mapping[str, str], kinds: Iterable[str])
     values |= {"password": "SECRET", "allow": next(iter(options_of(annotations).allowed), ())}
     keys = {"host": place.host, **({} if place.path == "/" else {"path": place.path}), **{k: values[k] for k in kinds}}
     return "{" + ", ".join(f"{key}: {json.dumps(value)}" for key, value in keys.items()) + "}"
-
-
-def copy_for_place(ingress: Document, place: Place, annotations: Mapping[str, str]) -> dict[str, Any]:
-    """Return a copy of an Ingress with other annotations, for the same or a narrower host and path.
-
-    If the Ingress strips its path, the rewrite is adjusted so that the service sees the same URLs as before.
-    """
-    result, old = copy.deepcopy(dict(ingress)), place_of(ingress)
-    result["metadata"] |= {"name": place.ingress, "annotations": dict(annotations)}
-    if place != old:
-        result["spec"]["rules"][0]["host"] = place.host
-        entry = _rule(result)[1]
-        entry |= {"path": place.path, "pathType": "Exact" if place.exact else "ImplementationSpecific"}
-        if _REWRITE in annotations:
-            entry["path"] = place.path.replace(".", r"\.") + "(.*)"
-            result["metadata"]["annotations"][_REWRITE] = f"/{place.path.removeprefix(old.path).lstrip('/')}$1"
-    return result

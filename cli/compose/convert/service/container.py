@@ -144,7 +144,6 @@ def _environment(pod: PodBuilder) -> None:
     values |= own
     filled = {n: value_of(outer, n) if v is None else v for n, v in values.items()}
     lost_variables.check(pod, filled, absent_files)
-    pod.unset_variables = [name for name, value in filled.items() if not value and lost_variables.is_credential(name)]
     for name, value in filled.items():
         if value is not None and names.environment(name):
             pod.note("environment", f"{name!r} is not a valid variable name")

@@ -113,8 +113,6 @@ class PodBuilder:
     binds: list[str] = field(default_factory=list)
     # The container's variables, which `variables.py` puts into a Secret.
     variables: dict[str, str] = field(default_factory=dict)
-    # The variables that are empty or unset, and whose names suggest a secret.
-    unset_variables: list[str] = field(default_factory=list)
     # Whether the service writes to a node's folder.
     writes_to_host: bool = False
     # Whether the service has a restriction that cannot be converted, so that it must not run.

@@ -122,7 +122,7 @@ def _with_recreated(goal: Goal, observed: Mapping[ObjectName, Step]) -> dict[Obj
         if present is None or step is None or step.action not in (Action.KEEP, Action.CHANGE):
             continue
         asked = set(goal.scope.recreated)
-        if has_ended(present) and not goal.is_rollback:
+        if has_ended(present):
             asked.update(awaited, map(naming.label, (*goal.options.services, *goal.options.rerun)))
             # Stored (0.6.0): its tasks lack the annotation. Their owners count on an import not being repeated.
             if naming.RUNS_AT_UP in document["spec"]["template"]["metadata"].get("annotations", ()):

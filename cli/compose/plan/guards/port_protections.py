@@ -46,12 +46,6 @@ def plan(
     return inherited, notes
 
 
-def as_protected(service: Document, state: State) -> Document:
-    """Return the manifest of a Service with the protections that it has, or would take over."""
-    present = (each for each in state.owned.values() if _succeeds(service, each, {}))
-    return next(filter(None, (added_to(each, state.project) for each in present)), Protection()).on(service)
-
-
 def _succeeds(new: Document, old: Document, renamed: Mapping[str, str]) -> bool:
     """Return whether `new` publishes the service of `old`, or one of its ports."""
     if not (is_balancer(new) and is_balancer(old)):

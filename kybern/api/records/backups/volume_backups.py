@@ -34,9 +34,10 @@ SCHEDULE = "backup.kybern.io/schedule"
 UNFINISHED = "backup.kybern.io/unfinished"
 # The id of the backup that the claim's owner keeps from expiring.
 KEPT_BACKUP = "backup.kybern.io/keep"
-# The id of the backup from before the last update of a Compose project, which does not expire either. Unlike
-# `KEPT_BACKUP`, this annotation is restored with the claim, because the project's restored history names that backup.
+# The ids of the backups from before the last deploys of a Compose project, between spaces. They do not expire either.
+# Unlike `KEPT_BACKUP`, this annotation is restored with the claim, because the project's restored history names them.
 ROLLBACK_BACKUP = "backup.kybern.io/rollback"
+MAX_ROLLBACK_BACKUPS = 10
 
 # The beginning of a backup's error message when no destination is configured.
 NO_DESTINATION = "backups have no destination"
@@ -162,8 +163,12 @@ def unfinished_backup(annotations: Mapping[str, str], request: str) -> Unfinishe
 
 def kept_backups(claims: Iterable[Object]) -> dict[str, Collection[str]]:
     """Return the ids of the backups that each claim protects from expiry, by the claim's UID."""
-    keys = (KEPT_BACKUP, ROLLBACK_BACKUP)
-    return {claim.uid: [*filter(None, map(claim.metadata.annotations.get, keys))] for claim in claims}
+    kept: dict[str, Collection[str]] = {}
+    for claim in claims:
+        values = claim.metadata.annotations
+        for_rollbacks = values.get(ROLLBACK_BACKUP, "").split()[-MAX_ROLLBACK_BACKUPS:]
+        kept[claim.uid] = [*filter(None, [values.get(KEPT_BACKUP)]), *for_rollbacks]
+    return kept
 
 
 def is_deleted_and_unused(claim: Object) -> bool:

@@ -9,9 +9,11 @@ from pathlib import Path
 import msgspec
 
 from cli.compose.cluster.objects import ProjectClient
+from cli.compose.cluster.state import read_state
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.draft.options import Consent
 from cli.compose.load.project import LoadOptions, load
+from cli.compose.releases import deploy_list
 from cli.compose.verbs.lifecycle import Lifecycle
 from cli.compose.verbs.scope import Scope
 from cli.compose.verbs.up import Applier, ApplyOptions
@@ -43,6 +45,13 @@ class File:
         with tempfile.TemporaryDirectory() as folder:
             (file := Path(folder, "compose.yaml")).write_bytes(msgspec.json.encode(text))
             return load(LoadOptions([file], name=PROJECT))
+
+
+async def last_way_back(client):
+    """The number of the deploy from before the last one that was no rollback."""
+    history = (await read_state(client)).history
+    position = deploy_list.before_last_deploy(history)
+    return None if position is None else history.entries[position].number
 
 
 class Shop(Tenants):
@@ -126,19 +135,20 @@ class Shop(Tenants):
         await self._go_back(with_data=with_data)
 
     async def undo_update(self):
-        """An update is undone with the data, perhaps with a `down` before or after it."""
+        """An update is undone with the data, perhaps with a `down` before it."""
         await self.apply_again()
         await asyncio.sleep(3)
-        for step in self._rng.sample([self.change_image, self.take_down], self._rng.choice([1, 2, 2])):
+        for step in self._rng.choice([[], [self.take_down]]) + [self.change_image]:
             await step()
             await asyncio.sleep(self._rng.choice([0, 3]))
         await self._go_back(with_data=True)
 
     async def _go_back(self, *, with_data):
         async def command(api):
-            await Applier(ProjectClient(api, PROJECT, PROJECT), options, TerminalOutput(all_notes=True)).roll_back()
+            client = ProjectClient(api, PROJECT, PROJECT)
+            options = ApplyOptions(restore=with_data, to=await last_way_back(client) if with_data else None)
+            await Applier(client, options, TerminalOutput(all_notes=True)).roll_back()
 
-        options = ApplyOptions(restore=with_data)
         outcome = await self.terminal.run(f"compose up --rollback {with_data=}", command)
         self._history.effects[f"compose: rolled back{' with data' if with_data else ''}"] += outcome.has_succeeded
 

@@ -17,7 +17,7 @@ from cli.compose.errors import ComposeError
 from cli.compose.execute.base import Plan
 from cli.compose.execute.session import Session
 from cli.compose.notes import BlockedError, Note
-from cli.compose.releases.state_machine import point_slot
+from cli.compose.releases import deploy_list
 from cli.util.compose_selection import Selection
 from kybern.api import errors
 from kybern.api.wellknown import COMPOSE_PULL_SECRET
@@ -150,14 +150,19 @@ class Owner:
         return lines
 
     async def outcome(self):
-        """What runs once all has settled, and where the two rollbacks lead."""
+        """What runs once all has settled, and where a rollback leads."""
         await asyncio.sleep(15)
         state = await read_state(self.client)
         history = state.history
         assert not history.unfinished
         runs = [(each["spec"]["template"]["spec"]["containers"], replicas_of(each)) for each in state.workloads]
-        source = history.entries[point_slot(history)]
-        return runs, sorted(source.backups.claims), images_of(source.workloads) if source.backups.claims else None
+        if (position := deploy_list.before_last_deploy(history)) is None:
+            return runs, [], None
+        return (
+            runs,
+            sorted(deploy_list.backups_since(history, position)),
+            images_of(history.entries[position].workloads),
+        )
 
     def rows(self):
         paths = (path for machine in self.rig.machines.values() for path, _ in machine.directories())

@@ -1,14 +1,15 @@
 """The planners, on states that are made by hand."""
 
+import asyncio
 import itertools
 import json
 from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
 
 from cli.compose.cluster.objects import CLAIM, images_of, name_of
-from cli.compose.cluster.slots import EARLIER
 from cli.compose.cluster.state import State, record_object
 from cli.compose.convert.conversion import convert
 from cli.compose.convert.service.pod_builder import ConvertOptions
@@ -19,7 +20,7 @@ from cli.compose.execute.base import Tell
 from cli.compose.execute.data import BackUp
 from cli.compose.execute.fingerprints import TakeFingerprints
 from cli.compose.execute.objects import Apply, Delete
-from cli.compose.execute.records import ChangeHistory, NoteBackups, StoreRecord
+from cli.compose.execute.records import NoteProgress, RecordDeploy, StoreRecord
 from cli.compose.images.registry_images import Pins
 from cli.compose.load.project import LoadOptions, load
 from cli.compose.notes import BlockedError
@@ -29,8 +30,9 @@ from cli.compose.plan import deletions, failure, untouched
 from cli.compose.plan.down import DownOptions, plan_down, plan_removal
 from cli.compose.plan.lifecycle import plan_restart
 from cli.compose.plan.up import plan_up
-from cli.compose.releases.state_machine import MAX_EARLIER
+from cli.compose.releases import deploy_list
 from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.records.backups.volume_backups import MAX_ROLLBACK_BACKUPS
 from kybern.api.types import Pod
 from kybern.claims.whereabouts import Facts
 
@@ -84,9 +86,10 @@ class Shop:
                     documents[0]["spec"] |= {"volumeName": "v", "storageClassName": "local"}
             elif isinstance(operation, StoreRecord):
                 documents = [record_object("shop", operation.record)]
-            elif isinstance(operation, ChangeHistory):
-                history = operation.event.after(self.state.history)
-                documents = [history.secret("shop", slot) for slot in operation.event.write_order(history)]
+            elif isinstance(operation, RecordDeploy | NoteProgress):
+                context = Mock(client=AsyncMock(project="shop"), history=self.state.history, backups={})
+                asyncio.run(operation.run(context))
+                documents = [call.args[0] for call in context.client.apply.call_args_list]
             elif isinstance(operation, Delete):
                 del self.owned[operation.name]
             self.owned |= {name_of(each): each for each in documents}
@@ -106,13 +109,12 @@ def test_an_update_and_its_repetition(shop):
     plan = shop.plan({"db": DB, "web": NEW_WEB}, atomic=True)
     assert list(plan.describe()) == [
         "volume x would be backed up (another image for web)",
-        "the backups would be recorded (for --rollback)",
-        "this apply would be recorded (for --rollback)",
+        "this deploy would be recorded (for --rollback)",
         "db would have to start (web depends on that)",
         "deployment/web would be changed (it differs)",
         "the project's mounts and images would be recorded (the services have them now)",
         "db, web would have to be healthy (a failure would be undone)",
-        "the apply would count as a success (for --rollback)",
+        "the state of the last deploy would be recorded (it has made its changes)",
     ]
     assert plan.images == ["web: web:1 -> web:2"]
     shop.store(plan.operations)
@@ -123,10 +125,10 @@ def test_a_new_service_with_a_new_image_gets_a_backup_of_what_it_depends_on(shop
     shop.up(db=DB)
     plan = shop.plan({"db": DB, "migrate": WEB})
     assert backed_up(plan) == ["x"]
-    # It counts as an update, so its backup is required and becomes the rollback point.
+    # It counts as an update, so its backup is required and is recorded.
     backup, noting = plan.operations[:2]
     assert backup.is_required
-    assert type(noting) is NoteBackups
+    assert noting.claims == ["x"]
     assert not backed_up(shop.plan({"db": DB, "other": {"image": "other"}}))
 
 
@@ -145,11 +147,11 @@ def test_services_that_swap_volumes_are_removed_first(shop):
     assert kinds == [Delete, Delete, Apply, Apply]
 
 
-@pytest.mark.parametrize(("images", "restarts", "touched"), [("2", 0, []), ("2", 1, ["x"]), ("23", 0, ["x"])])
+@pytest.mark.parametrize(("images", "restarts", "touched"), [("2", 0, []), ("2", 1, ["x"])])
 def test_an_image_that_has_run_may_have_migrated_what_it_depends_on(shop, images, restarts, touched):
     shop.up(db=DB, web=WEB)
     for version in images:
-        shop.store(shop.plan({"db": DB, "web": WEB | {"image": f"web:{version}"}}, wait=True).operations[:-1])
+        shop.store(shop.plan({"db": DB, "web": WEB | {"image": f"web:{version}"}}, atomic=True).operations[:-1])
     status = {"containerStatuses": [{"name": "web", "restartCount": restarts}]}
     pod = msgspec.convert(shop.owned["Deployment", "web"]["spec"]["template"] | {"status": status}, Pod)
     assert failure.touched_data(shop.goal, shop.state, [pod]) == touched
@@ -168,10 +170,10 @@ def fingerprinted(shop, **services):
 @pytest.mark.parametrize(
     ("fields", "claims"), [({}, ["y"]), ({"depends_on": ["db"]}, []), ({"volumes": ["x:/shared"]}, [])]
 )
-def test_fingerprints_are_for_a_first_attempt_and_claims_without_other_writers(shop, fields, claims):
+def test_fingerprints_are_for_a_first_attempt_and_for_claims_without_other_writers(shop, fields, claims):
     shop.up(db=DB, web=site(1, **fields))
     assert fingerprinted(shop, db=DB, web=site(2, **fields)) == claims
-    assert not fingerprinted(shop, db=DB, web=site(3, **fields))
+    assert not fingerprinted(shop, db=DB, web=site(2, **fields))
 
 
 @pytest.mark.parametrize(("versions", "stopped"), [("22", ["web"]), ("112", []), ("12", None)])
@@ -235,9 +237,8 @@ def test_a_restart_backs_up_before_a_tag_that_was_pushed_again_and_says_what_it_
 
 
 def test_the_history_is_bounded(shop):
-    for version in range(1, MAX_EARLIER + 5):
+    for version in range(1, MAX_ROLLBACK_BACKUPS + 4):
         shop.up(web={"image": f"web:{version}"})
     history = shop.state.history
-    assert len(history.content(EARLIER)) == MAX_EARLIER
-    assert history.numbered(2) is None
-    assert images_of(history.numbered(3).workloads) == {"web": "web:3"}
+    assert deploy_list.numbered(history, 2) is None
+    assert images_of(history.entries[deploy_list.numbered(history, 3)].workloads) == {"web": "web:3"}

@@ -1,0 +1,71 @@
+"""Stored (0.6.0): it and earlier releases kept a project's deploys in four Secrets. This reads them as one list. Pure.
+
+`current` and `previous` had one deploy each, `way-back` the one from before the present images, and `earlier` the
+manifests of further ones by number. A deploy's `backups` were made when it was left.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from itertools import pairwise
+from typing import Any
+
+import msgspec
+
+from cli.compose.cluster.objects import CLAIM, images_of
+from cli.compose.cluster.revisions import unpack
+from cli.compose.mounted import COPY_PREFIX
+from cli.compose.naming import APPLIED, CURRENT, PREVIOUS
+
+PARTS = ("way-back", "earlier")
+
+
+class _Backups(msgspec.Struct):
+    claims: dict[str, str] = {}
+    # Of the current deploy: `used` after a `run` with a newer image, and `returned` or `restored` after a rollback.
+    phase: str = ""
+
+
+def decoded(text: bytes, kind: Any) -> Any:
+    """Return the JSON value of a Secret's key, or None if it is damaged."""
+    try:
+        return msgspec.json.decode(text, type=kind)
+    except msgspec.MsgspecError:
+        return None
+
+
+def entries(stored: Mapping[str, Mapping[str, bytes]]) -> list[dict[str, bytes]]:
+    """Return the deploys, oldest first, with the keys of today's entries. The last one is the current deploy."""
+    current, way_back = dict(stored[CURRENT]), dict(stored["way-back"])
+    older = {
+        int(key): {"revision": packed, "number": key.encode(), APPLIED: b"true"}
+        for key, packed in stored["earlier"].items()
+        if key.isdecimal()
+    }
+    # The way back counted only while the current deploy named the digest of its backups.
+    mark = hashlib.sha256(msgspec.json.encode(_backups(way_back).claims, order="deterministic")).hexdigest()
+    if current.get("way-back") == mark.encode():
+        older[decoded(way_back.get("number", b""), int) or 0] = way_back
+    listed = [older[number] for number in sorted(older)] + ([dict(stored[PREVIOUS])] if stored[PREVIOUS] else [])
+    if phase := _backups(current).phase:
+        # The deploy is listed twice: as it was at its backups, and as it is after the `run` or the rollback.
+        position = len(listed) if phase == "used" else max(len(listed) - 1, 0)
+        listed.insert(position, dict(current))
+        current |= {"tried": b'["?"]'} if phase == "used" else {"steps-back": b"%d" % (len(listed) - position)}
+        current |= {"restored": b"true"} if phase == "restored" else {}
+    for entry, successor in pairwise([*listed, current]):
+        entry["last-backups"] = msgspec.json.encode(_backups(entry).claims or _without_backup(entry, successor))
+    return [*listed, current]
+
+
+def _backups(entry: Mapping[str, bytes]) -> _Backups:
+    return decoded(entry.get("backups", b""), _Backups) or _Backups()
+
+
+def _without_backup(entry: Mapping[str, bytes], successor: Mapping[str, bytes]) -> dict[str, str]:
+    """Mark a deploy's claims as not backed up if other images have followed it. A later backup may be migrated."""
+    before, after = (unpack(each.get("revision", b"")) for each in (entry, successor))
+    if before is None or (after is not None and images_of(before.documents) == images_of(after.documents)):
+        return {}
+    return {name: "" for kind, name in before.needs if kind == CLAIM and not name.startswith(COPY_PREFIX)}

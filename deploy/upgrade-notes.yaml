@@ -89,6 +89,11 @@ before-0.7:
     do: 'give it `profiles: [once]`, and take it out of `depends_on`'
     else: '[each `up` runs it](../compose.md#up), as under Docker: at once if a service waits for it, and else from its next change on'
     ask: [compose]
+  - id: compose-rollbacks-name-their-data
+    if: a script that types `kybern compose up --rollback --with-data`, or that counts on a rollback to undo a rollback, or to change sites, ports, numbers or the set of services
+    do: add `--to N` with a number from `kybern compose history`, and apply the earlier file for the rest. After `stop` or `down`, start the services first
+    else: '`--with-data` only lists the choices, and [a rollback](../compose-updates.md#roll-back) changes only the containers of services that run'
+    ask: [compose]
   - id: imports-stop-for-unknown-classes
     if: a script that imports namespaces whose storage or Ingress classes the target lacks
     do: give it `--storage-class OLD=NEW` and `--ingress-class OLD=NEW`

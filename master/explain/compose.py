@@ -92,7 +92,7 @@ def _reworded(finding: Finding, project: str, namespace: str) -> Finding:
     if not (service := workload_changed_by(finding.next, namespace).partition("/")[2]):
         return finding
     if finding.reason == reasons.ROLLOUT_STUCK:
-        return replace(finding, next=Next("Roll back to the previous apply", rollback_command(project, namespace)))
+        return replace(finding, next=Next("Roll back to before the last deploy", rollback_command(project, namespace)))
     advice = _ADVICE.get(finding.reason, "Remove the cause")
     text = f"{advice} in the service {service} of the Compose file, and apply again"
     return replace(finding, next=Next(text, apply_command(project, namespace)))
@@ -135,5 +135,5 @@ def apply_command(project: str, namespace: str) -> str:
 
 
 def rollback_command(project: str, namespace: str) -> str:
-    """The command that returns a project to its previous apply."""
+    """The command that returns a project to before its last deploy."""
     return command_line("kybern", "compose", "-p", argument(project), "-n", argument(namespace), "up", "--rollback")

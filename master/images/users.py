@@ -22,7 +22,7 @@ WORKLOADS = (
     apps.DEPLOYMENTS, apps.STATEFUL_SETS, apps.DAEMON_SETS, batch.CRON_JOBS, batch.JOBS,
     apps.REPLICA_SETS, REPLICATION_CONTROLLERS, apps.CONTROLLER_REVISIONS, PODS,
 )  # fmt: skip
-# Of containers, of volumes of the type `image`, and of a Compose project's previous apply. Quotes within a string are
+# Of containers, of volumes of the type `image`, and of a Compose project's last deploys. Quotes within a string are
 # escaped, so manifests in annotations do not match.
 _IMAGE = re.compile(rb'"(?:image|reference|%s[0-9]{1,3})": ?"([^"\\]{1,1024})"' % re.escape(PREVIOUS_IMAGE).encode())
 _BATCH = 500

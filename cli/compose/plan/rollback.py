@@ -159,7 +159,7 @@ def left_alone(goal: Goal, target: Revision) -> Iterator[str]:
     earlier, present = versions_of(target.documents), images_of(goal.state.workloads)
     for workload in goal.state.workloads:
         name = name_of(workload)[1]
-        if goal.scope.covers(workload) or not other_images([workload], target):
+        if goal.scope.covers(workload) or any(what_ran.has_pods_of(each, workload) for each in target.workloads):
             continue
         if workload["kind"] == "Job" or has_ended(workload):
             yield f"{name} is a task, and stays as it is."

@@ -56,7 +56,9 @@ def before_update(goal: Goal, updated: Collection[str], history: History) -> Ite
     # A broken service's backup hooks fail. That must not block its repair if the last update has saved the same claims.
     is_saved = all(map(before.get, within_reach(goal.converted, updated, state).claims))
     is_repair = is_saved and any(map(pending, state.workloads))
-    yield from back_up(goal.converted, updated, state, is_required=not is_repair, done=history.previous.backups)
+    # A further `run` needs no backup. The second attempt at an update gets one, because services have gone on writing.
+    done = history.previous.backups if goal.scope.idle else ()
+    yield from back_up(goal.converted, updated, state, is_required=not is_repair, done=done)
 
 
 def record_deploy(

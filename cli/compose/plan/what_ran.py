@@ -62,7 +62,7 @@ def present_entry(state: State) -> Entry:
     stamps = dict(current.stamps)
     for stored in (each for each in state.workloads if name_of(each) not in state.applied):
         name = name_of(stored)
-        known = [(each, source) for source in (last, before) for each in source.workloads if _is(each, stored)]
+        known = [(each, source) for source in (last, before) for each in source.workloads if has_pods_of(each, stored)]
         # If both deploys fit, one has only added fields, which the stored workload has.
         found = max(known, key=lambda pair: len(json.encode(pair[0].document)), default=None)
         if found is None or found[1] is not last:
@@ -74,7 +74,8 @@ def present_entry(state: State) -> Entry:
     return replace(current, packed=revision.pack(), stamps=stamps) if workloads else current
 
 
-def _is(workload: Workload, stored: Document) -> bool:
+def has_pods_of(workload: Workload, stored: Document) -> bool:
+    """Return whether a stored workload has all that a manifest asks for its pods."""
     document = workload.document
     return name_of(document) == name_of(stored) and is_part(document["spec"]["template"], stored["spec"]["template"])
 
@@ -185,7 +186,8 @@ def _with_variables(
     secrets: dict[ObjectName, dict[str, str]] = {}
     for container in containers_of(old):
         entries, own = {each["name"]: each for each in container.get("env", ())}, kept.get(container["name"], {})
-        container |= {"env": list((entries | dict(own)).values())} if own else {}
+        if own:
+            container["env"] = list((entries | dict(own)).values())
         for variable, entry in entries.items():
             source = entry.get("valueFrom", {}).get("secretKeyRef")
             if source and variable not in own and (name := ("Secret", source["name"])) in old_objects:

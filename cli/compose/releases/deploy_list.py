@@ -13,13 +13,17 @@ from cli.compose.cluster.history import Entry, History
 from cli.compose.convert.service.pod_builder import MAX_CONTENT_BYTES
 from kybern.api.records.backups.volume_backups import MAX_ROLLBACK_BACKUPS
 
+# A rollback to the oldest deploy keeps one more, because it needs its target until it has ended.
+MAX_EARLIER = MAX_ROLLBACK_BACKUPS - 1
 # The room that is left in the Secret for the ids of the new backups.
 _RESERVE = 20_000
 
 
 def with_deploy(history: History, left: Entry, entry: Entry) -> History:
     """Return the history with a new last deploy. `left` takes the place of the current one, as that really ran."""
-    earlier = [*history.earlier, left][-MAX_ROLLBACK_BACKUPS:] if left != Entry() else list(history.earlier)
+    earlier = (
+        [*history.earlier, left][-max(MAX_EARLIER, entry.steps_back) :] if left != Entry() else list(history.earlier)
+    )
     while sum(len(value) for each in earlier for value in each.data.values()) > MAX_CONTENT_BYTES - _RESERVE:
         del earlier[0]
     return replace(history, current=entry, earlier=tuple(earlier))

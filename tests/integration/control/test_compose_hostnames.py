@@ -10,7 +10,6 @@ from cli.compose.convert.storage import local_docker
 from cli.compose.observe import docker_hostnames
 from cli.compose.verbs.up import ApplyOptions
 from kybern.api.kinds.apps import STATEFUL_SETS
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS as CLAIMS
 from tests.integration.control.compose_shop import open_shop
 
 UP = ApplyOptions()
@@ -51,7 +50,7 @@ async def test_a_service_that_has_run_in_the_cluster_keeps_the_name_of_its_pod(t
         assert hostname(shop) is None
 
 
-@pytest.mark.parametrize("event", ["older client's down", "rollback of a rename", "down -v"])
+@pytest.mark.parametrize("event", ["older client's down", "down -v"])
 async def test_the_name_lasts_as_long_as_the_data(tmp_path, monkeypatch, event):
     mount, external = "volumes: ['data:/data']", "volumes: {data: {external: true}}"
     async with open_shop(tmp_path, monkeypatch) as shop:
@@ -60,13 +59,7 @@ async def test_the_name_lasts_as_long_as_the_data(tmp_path, monkeypatch, event):
         monkeypatch.setattr(local_docker, "containers", list)
         volumes = external if event == "down -v" else "volumes: {data: }"
         await shop.apply(mount, volumes)
-        if event == "rollback of a rename":
-            await shop.apply(mount, volumes, replace(UP, renames={"db": "queue"}), name="queue")
-            await shop.world.until(lambda: shop.read(CLAIMS, "data")["status"]["phase"] == "Bound")
-            await shop.roll_back()
-            assert "cannot be rolled back to before this update" in shop.said
-        else:
-            await shop.delete(volumes=event == "down -v")
+        await shop.delete(volumes=event == "down -v")
         if event == "older client's down":
             record = structs.replace((await read_state(shop.client)).record, hostnames={})
             await shop.client.apply(record_object("shop", record), force=True)

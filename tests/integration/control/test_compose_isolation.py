@@ -87,12 +87,12 @@ async def test_separated_networks_outlast_down_and_a_rollback(shop: Shop) -> Non
     rest = "  web: {image: a, networks: [front]}\nnetworks: {front: }"
     await shop.apply("ports: ['8001:80']")
     assert not labels()
-    await shop.apply("ports: ['8001:80']", rest)
+    await shop.apply("ports: ['8001:80'], command: newer", rest)
     await shop.roll_back()
     assert labels() == {"network.compose.kybern.io/default"}
     assert DEFAULT_POLICY not in (await policies(shop))["published-db"]["podSelector"]["matchLabels"]
     before = (await read_state(shop.client)).workloads
-    await shop.apply("ports: ['8001:80']")
+    await shop.apply("ports: ['8001:80']", rest)
     assert [each["spec"] for each in (await read_state(shop.client)).workloads] == [each["spec"] for each in before]
     await Lifecycle(shop.client, shop).down(Scope(), volumes=False, orphans=False)
     await eventually_async(lambda: not shop.read(resources.NAMESPACES, "shop"), "no policy holds the namespace")

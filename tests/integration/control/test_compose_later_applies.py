@@ -13,12 +13,15 @@ from cli.compose import naming
 from cli.compose.cluster.objects import CLAIM, RESOURCES
 from cli.compose.convert.service import networks
 from cli.compose.images import cluster_images
+from cli.compose.notes import BlockedError
 from cli.compose.verbs.up import ApplyOptions
 from kybern.api import resources
 from kybern.errors import UserError
 from kybern.explain.model import State
 from tests.integration.control.compose_shop import Shop, open_shop
 from tests.waiting import eventually_async
+
+FIRST, SECOND = (f"sha256:{digit * 64}" for digit in "12")
 
 
 @pytest.fixture
@@ -59,20 +62,26 @@ async def test_a_checkout_without_its_variables_does_not_take_them_from_a_servic
 
 
 async def test_an_image_that_is_pushed_again_is_rolled_out(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    digest = ""
+    digest, kept = "", list[str]()
 
     async def pushed_images(_: object) -> list[SimpleNamespace] | None:
-        return [SimpleNamespace(platforms=["linux/amd64"], name="a:latest", digest=digest)] if digest else None
+        names = {"a:latest": digest, **dict.fromkeys(kept, FIRST)}
+        return (
+            [SimpleNamespace(platforms=["linux/amd64"], name=n, digest=d) for n, d in names.items()] if digest else None
+        )
 
     monkeypatch.setattr(cluster_images, "pushed_images", pushed_images)
     # In the third deploy, the user may not list images.
-    for pushed, outcome in (("1", "created"), ("1", "unchanged"), ("", "unchanged"), ("2", "changed")):
+    for pushed, outcome in ((FIRST, "created"), (FIRST, "unchanged"), ("", "unchanged"), (SECOND, "changed")):
         digest = pushed
         await shop.apply("")
         assert f"deployment/db {outcome}" in shop.said
     assert shop.read(resources.DEPLOYMENTS, "db")["spec"]["template"]["spec"]["containers"][0]["image"] == "a"
+    with pytest.raises(BlockedError):
+        await shop.roll_back()
+    kept.append(f"a@{FIRST}")
     await shop.roll_back()
-    assert "a is not rolled back" in shop.said
+    assert shop.read(resources.DEPLOYMENTS, "db")["spec"]["template"]["spec"]["containers"][0]["image"] == f"a@{FIRST}"
 
 
 async def test_a_volume_that_cannot_grow_is_explained_in_terms_of_the_file(shop: Shop) -> None:

@@ -88,13 +88,3 @@ async def test_the_copy_in_another_namespace_goes_back_alone(shop):
     assert len((await read_journal(copy))[0].deploys) == 4
     assert shop.read(CONFIG_MAPS, deploys.name_for("shop")) == original_journal
     assert shop.read(DEPLOYMENTS, "db")["spec"] == original_spec
-
-
-async def test_a_numbered_rollback_across_a_rename_finds_the_data(shop):
-    await shop.apply("volumes: [/data]")
-    before = shop.claims()
-    await shop.apply("volumes: [/data]", "", ApplyOptions(renames={"db": "store"}), name="store")
-    await shop.apply("volumes: [/data], command: new", name="store")
-    await Applier(shop.client, ApplyOptions(to=1), shop).roll_back()
-    assert shop.claims() == before
-    assert not shop.has(RESOURCES["StatefulSet"], "store")

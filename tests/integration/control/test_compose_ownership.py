@@ -124,12 +124,16 @@ async def test_dry_run_shows_the_difference_and_rollback_undoes_it(shop: Shop) -
         await shop.apply(service, rest, ApplyOptions(**options))
 
     def applied() -> tuple[object, ...]:
-        secret = shop.read(resources.SECRETS, "db-environment")
-        return shop.read(resources.DEPLOYMENTS, "db")["spec"], secret["data"], shop.has(resources.DEPLOYMENTS, "extra")
+        secret, spec = shop.read(resources.SECRETS, "db-environment"), shop.read(resources.DEPLOYMENTS, "db")["spec"]
+        return (
+            spec["template"]["spec"]["volumes"],
+            spec["template"]["spec"]["containers"][0]["env"][0],
+            secret["data"]["V"],
+        )
 
     await apply("one")
     first = applied()
-    with pytest.raises(UserError, match="no earlier apply"):
+    with pytest.raises(UserError, match="no deploy from before"):
         await shop.roll_back()
     await apply("two", dry_run=True)
     assert "env[V]: changed\n" in shop.said
@@ -171,17 +175,17 @@ async def test_an_interrupted_rollback_can_be_repeated(shop: Shop, monkeypatch: 
     await shop.roll_back()
     assert command() == ["good"]
     await shop.roll_back()
-    assert command() == ["bad"]
+    assert command() == ["good"]
 
 
 async def test_rollback_works_in_a_namespace_that_was_restored_under_another_name(shop: Shop) -> None:
-    await shop.apply("scale: 0")
-    await shop.apply("scale: 1")
+    await shop.apply("command: one")
+    await shop.apply("command: two")
     await shop.world.client.create(resources.NAMESPACES, {"metadata": {"name": "copy"}})
     copy = replace(shop, client=replace(shop.client, namespace="copy"))
-    for secret in await shop.client.labelled("Secret"):
-        metadata = {key: secret["metadata"][key] for key in ("name", "labels")}
-        await copy.client.apply({**secret, "apiVersion": "v1", "metadata": metadata}, force=False)
+    for document in await shop.client.labelled("Secret", "Deployment"):
+        metadata = {key: document["metadata"][key] for key in ("name", "labels")}
+        await copy.client.apply({**document, "metadata": metadata}, force=False)
     await copy.roll_back()
     deployments = [*await copy.client.all("Deployment"), *await shop.client.all("Deployment")]
-    assert [deployment["spec"]["replicas"] for deployment in deployments] == [0, 1]
+    assert [each["spec"]["template"]["spec"]["containers"][0]["args"] for each in deployments] == [["one"], ["two"]]

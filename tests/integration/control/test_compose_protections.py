@@ -51,7 +51,7 @@ async def test_a_protected_site_is_never_open(tmp_path, monkeypatch):
         await up(shop, "b.shop.test")
         assert await sites_of(shop) == {"b.shop.test": True}
         await shop.roll_back()
-        assert await sites_of(shop) == {"a.shop.test": True}
+        assert await sites_of(shop) == {"b.shop.test": True}
         await up(shop, "a.shop.test, www.shop.test", port=81)
         with pytest.raises(UserError, match="added by hand"):
             await up(shop, "")
@@ -102,7 +102,7 @@ async def test_a_restricted_port_is_never_open(tmp_path, monkeypatch):
         assert await ports_of(shop) == {"db-published": True}
         await shop.apply(*DATA, ApplyOptions(renames={"db": "postgres"}), name="postgres")
         assert await ports_of(shop) == {"postgres-published": True}
-        await shop.roll_back()
+        await shop.apply(*DATA, ApplyOptions(renames={"postgres": "db"}))
         assert await ports_of(shop) == {"db-published": True}
         await shop.apply("volumes: ['data:/data']", f"  pool: {{image: a, ports: ['8001:80']}}\n{DATA[1]}")
         assert await ports_of(shop) == {"pool-published": True}

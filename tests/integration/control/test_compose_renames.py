@@ -46,7 +46,7 @@ async def test_a_renamed_service_starts_when_the_old_one_is_gone(shop: Shop, mon
     assert "No longer in the file" not in shop.said
     (ingress,) = shop.world.client.all(resources.INGRESSES)
     assert ingress["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["name"].startswith("database")
-    await shop.roll_back()
+    await shop.apply(*PROJECT, ApplyOptions(renames={"database": "db"}))
     assert shop.claims() == {"/data": "data"}
     assert beside == []
 

@@ -133,9 +133,9 @@ async def test_a_rollback_that_changes_nothing_says_so(tmp_path, monkeypatch):
         await shop.apply("expose: [5432]")
         await shop.apply("expose: [5432], command: [newer]")
         await shop.roll_back()
-        assert "Nothing is rolled back" not in shop.said
+        assert "Nothing was changed" not in shop.said
         await Applier(shop.client, ApplyOptions(to=1), shop).roll_back()
-        assert "Nothing is rolled back" in shop.said
+        assert "Nothing was changed" in shop.said
 
 
 async def test_a_new_password_does_not_wait_for_the_new_service(tmp_path, monkeypatch):

@@ -74,7 +74,7 @@ def test_a_namespace_with_users_of_its_own_joins_no_network_in_passing(
     asyncio.run(main())
 
 
-def test_a_task_comes_goes_and_rolls_back_with_its_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_task_comes_and_goes_with_its_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with open_shop(tmp_path, monkeypatch) as shop:
             task = "x-kybern: {schedule: {dump: {at: '0 0 31 2 *', command: dump}}}"
@@ -83,7 +83,7 @@ def test_a_task_comes_goes_and_rolls_back_with_its_service(tmp_path: Path, monke
             assert "cronjob/db-dump unchanged" in shop.said
             await shop.apply("")
             assert not shop.has(RESOURCES["CronJob"], "db-dump")
-            await shop.roll_back()
+            await shop.apply(task)
             assert shop.has(RESOURCES["CronJob"], "db-dump")
             await shop.delete()
             assert not shop.has(RESOURCES["CronJob"], "db-dump")

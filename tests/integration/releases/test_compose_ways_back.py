@@ -1,4 +1,4 @@
-"""What the previous release's own code has recorded for a rollback is read by this one, and the other way round."""
+"""What the previous release's own code has recorded for a rollback is read by this one."""
 
 from __future__ import annotations
 
@@ -35,9 +35,10 @@ async def test_two_clients_share_one_way_back(tmp_path: Path, monkeypatch: pytes
         for client, version in ((release, 1), (release, 2), (PRESENT, 2)):
             assert await image_after(client, UP, version) == f"db:{version}"
         assert await image_after(PRESENT, f"{UP} --rollback") == "db:1"
+        assert await image_after(PRESENT, f"{UP} --rollback --to 2") == "db:2"
+        # The earlier client cannot read the list, so it begins a new one.
+        assert await image_after(release, UP, 3) == "db:3"
         assert await image_after(release, f"{UP} --rollback") == "db:2"
-        assert await image_after(PRESENT, UP, 3) == "db:3"
-        assert await image_after(release, f"{UP} --rollback") == "db:2"
-        assert await image_after(PRESENT, f"{UP} --rollback") == "db:3"
+        assert await image_after(PRESENT, f"{UP} --rollback") == "db:2"
         assert await image_after(release, "compose down --volumes") is None
         assert not shop.has(NAMESPACES, "shop")

@@ -156,14 +156,14 @@ def test_one_command_brings_back_the_old_image_and_the_old_rows(
             assert image().endswith(old)
 
             kybern("compose up --atomic", killed_at="backed up")
-            assert "--rollback --with-data" in kybern("compose up --atomic --wait-timeout 15", code=1)
+            assert "--rollback --to 1 --with-data" in kybern("compose up --atomic --wait-timeout 15", code=1)
             assert image().endswith(new)
             assert "is restored to the backup" in kybern(
-                "compose up --rollback --with-data", killed_at="is restored to the backup"
+                "compose up --rollback --to 1 --with-data", killed_at="is restored to the backup"
             )
             for step in ("db stopped", "volume data:", "db changed"):
-                kybern("compose up --rollback --with-data --wait", killed_at=step)
-            kybern("compose up --rollback --with-data --wait")
+                kybern("compose up --rollback --to 1 --with-data --wait", killed_at=step)
+            kybern("compose up --rollback --to 1 --with-data --wait")
             assert (image().endswith(old), sql("select count(*) from commits")) == (True, "3")
             assert "db unchanged" in kybern("compose up --wait")
         finally:

@@ -32,7 +32,7 @@ def test_a_release_goes_back_unless_it_has_written_even_at_its_last_moment(node,
         assert "gallery is up" in said, said
         said = up(NEW, "cat /uploads/log; exit 1", "--atomic --wait-timeout 30")
         assert "no file in uploads has changed" in said, said
-        assert "the project is back at the previous apply" in said, said
+        assert "the services are back at deploy 1" in said, said
         said = up(NEW, WRITES_AS_IT_STOPS, "--atomic --wait-timeout 30")
         assert "web stays stopped; a new image may have changed the data in uploads" in said, said
         compose("up --rollback --wait")

@@ -37,7 +37,7 @@ KEPT_BACKUP = "backup.kybern.io/keep"
 # The ids of the backups from before the last deploys of a Compose project, between spaces. They do not expire either.
 # Unlike `KEPT_BACKUP`, this annotation is restored with the claim, because the project's restored history names them.
 ROLLBACK_BACKUP = "backup.kybern.io/rollback"
-MAX_ROLLBACK_BACKUPS = 10
+MAX_ROLLBACK_BACKUPS = 11
 
 # The beginning of a backup's error message when no destination is configured.
 NO_DESTINATION = "backups have no destination"

@@ -51,10 +51,9 @@ export function ProjectRollBack({ namespace, project }) {
   const may = useAllowed("patch", byId.value.get("secrets"), { namespace });
   const start = () => runCommand(`Rolling back ${project}`, { action: "rollback", namespace, project });
   const content = ({ close }) => html`<${Confirm} verb="Roll back" act=${start} close=${close}>
-    <p>All services of <strong>${project}</strong> in ${namespace} return to the previous apply, with its images, variables and files.</p>
-    <p>Services that the last apply has added are removed. The data in volumes stays as it is, and the rollback stops if a service would lose its claim to another.</p>
-    <p>If a new image has migrated the data, the old one may not be able to read it. <code>kybern compose -p ${project} -n ${namespace} up --rollback --with-data</code> also restores the backups from before the update.</p>
-    <p>Stopped services start. A second rollback can bring back the apply that the first has undone.</p>
+    <p>The running services of <strong>${project}</strong> in ${namespace} get the images, variables and files from before the last deploy.</p>
+    <p>Sites, ports, passwords, tasks and the data in volumes stay as they are. A second rollback changes nothing.</p>
+    <p>If a new image has migrated the data, the old one may not be able to read it. <code>kybern compose -p ${project} -n ${namespace} up --rollback --with-data</code> lists the backups that can be restored too.</p>
   <//>`;
   return may && html`<button onClick=${() => ask(`Roll back ${project}?`, content)}>Roll back</button>`;
 }

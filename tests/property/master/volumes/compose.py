@@ -138,7 +138,7 @@ class Shop(Tenants):
         """An update is undone with the data, perhaps with a `down` before it."""
         await self.apply_again()
         await asyncio.sleep(3)
-        for step in self._rng.choice([[], [self.take_down]]) + [self.change_image]:
+        for step in self._rng.choice([[self.change_image], [self.take_down, self.change_image]]):
             await step()
             await asyncio.sleep(self._rng.choice([0, 3]))
         await self._go_back(with_data=True)

@@ -19,7 +19,7 @@ from tests.property.master.volumes.typed_commands import Connection, Owner, _fol
 LENGTH = 8
 VERBS = [
     *["up -d", "up --wait", "up --atomic"] * 2,
-    *["up --rollback", "up --rollback --with-data", "up --rollback --to FIRST", "up -d --no-deps web"],
+    *["up --rollback", "up --rollback --to FIRST --with-data", "up --rollback --to FIRST", "up -d --no-deps web"],
     *["stop", "start", "restart", "down", "down web", "rm --stop web"],
 ]
 
@@ -116,22 +116,29 @@ def test_a_removal_that_is_killed_at_any_write_can_be_finished(tmp_path, line):
     scenario.play(0, script, COMPOSE)
 
 
-def test_the_way_back_lasts_until_the_next_image(tmp_path):
+def test_each_deploy_has_its_own_way_back(tmp_path):
     async def script(rig, _shop):
         owner = Owner(rig, tmp_path)
         for db, debug in ((1, 0), (2, 0), (2, 1), (2, 2)):
             owner.edit(db, debug=debug)
             await owner.type("up --wait")
-        await owner.type("up --rollback --with-data")
+        await owner.type("up --rollback --to 1 --with-data")
         assert (await owner.outcome())[0][0][0][0]["image"] == "postgres:1"
-        # Undoing a rollback is an update, whose way back keeps what was written since the restore.
+        # A rollback has a backup from before it too, so undoing it keeps what was written since the restore.
         before = owner.rows()
-        await owner.type("up --rollback --wait")
-        await owner.type("up --rollback --with-data --wait")
+        await owner.type("up --rollback --to 4 --wait")
+        await owner.type("up --rollback --to 5 --with-data --wait")
         assert before <= owner.rows()
-        for db, debug, option in ((2, 0, ""), (2, 1, ""), (3, 1, "--no-backup")):
-            owner.edit(db, debug=debug)
-            await owner.type(f"up --wait {option}")
-        assert "no backup was made" in (await owner.type("up --rollback --with-data"))[-1]
+        owner.edit(3)
+        await owner.type("up --wait --no-backup")
+        owner.edit(4)
+        await owner.type("up --wait")
+        assert "no backup was made of data" in (await owner.type("up --rollback --to 7 --with-data"))[-1]
+        *listed, error = await owner.type("up --rollback --with-data")
+        assert "--with-data needs --to" in error
+        assert [line.split(":")[0][:30] for line in listed[1:4:2]] == [
+            "    --with-data gives up what ",
+            "    --with-data is not possibl",
+        ]
 
     scenario.play(0, script, COMPOSE)

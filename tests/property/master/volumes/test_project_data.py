@@ -102,10 +102,10 @@ def test_an_update_backs_up_and_restores_the_databases_that_it_depends_on(tmp_pa
         await project.up(updated)
         assert project.backed_up() == reached
         after = project.running()
-        said = await project.roll_back(restore=True, dry_run=True)
+        said = await project.roll_back(restore=True, to=1, dry_run=True)
         assert {name for name in project.volumes if said.says(f"volume {name} is restored to")} == reached
         assert project.running() == after
-        await project.roll_back(restore=True)
+        await project.roll_back(restore=True, to=1)
         assert {name for name in project.services if project.running()[f"{name}:1"] != before[f"{name}:1"]} == reached
 
     play(tmp_path, story)
@@ -175,8 +175,8 @@ def test_a_rollback_without_the_data_leaves_it_and_keeps_the_way_back(tmp_path):
         await project.up("db")
         assert (await project.roll_back()).says("The data in db stays as it is")
         assert "db:1" in project.running()
-        assert (await project.roll_back(restore=True)).says("volume db is restored to")
-        assert (await project.roll_back(restore=True)).says("restored already")
+        assert (await project.roll_back(restore=True, to=1)).says("volume db is restored to")
+        assert (await project.roll_back(restore=True, to=1)).says("restored already")
         assert "db:1" in project.running()
 
     play(tmp_path, story)

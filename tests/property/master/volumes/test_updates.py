@@ -9,6 +9,7 @@ import pytest
 from cli.compose.cluster.lock import read_journal
 from cli.compose.cluster.objects import ProjectClient
 from cli.compose.cluster.rollout import Rollout, RolloutError
+from cli.compose.cluster.state import read_state
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.draft.options import Consent
 from cli.compose.verbs import move_out_command, run_command
@@ -23,8 +24,13 @@ from tests.property.master.volumes import scenario
 from tests.property.master.volumes.compose import PROJECT, File
 from tests.property.master.volumes.ledger import Container, rows_in
 from tests.property.master.volumes.mixtures import COMPOSE, UPDATES
+from tests.property.master.volumes.rest import Rest
 
 OLD, NEW = File(version=1), File(version=2)
+
+
+async def last_number(rig):
+    return (await read_state(ProjectClient(Rest(rig), PROJECT, PROJECT))).history.current.number
 
 
 class Story:
@@ -40,8 +46,8 @@ class Story:
 
         rig.commit = noting
 
-    async def run(self, file=None, *, killed_after=0, **options):
-        """Apply a file, or else go back with the data. A killed command reaches the API no more."""
+    async def run(self, file=None, *, killed_after=0, to=1, **options):
+        """Apply a file, or else go back `to` a deploy with its data. A killed command reaches the API no more."""
         writes = 0
 
         async def command(api):
@@ -55,7 +61,7 @@ class Story:
                 return await ask(method, path, query, *more, **keywords)
 
             api.ask = until_killed
-            chosen = ApplyOptions(restore=file is None, **options)
+            chosen = ApplyOptions(restore=file is None, to=None if file else to, **options)
             applier = Applier(ProjectClient(api, PROJECT, PROJECT), chosen, TerminalOutput(all_notes=True))
             await (applier.apply(file.project(), ConvertOptions()) if file else applier.roll_back())
 
@@ -83,7 +89,7 @@ def test_one_command_brings_back_the_old_image_and_the_old_rows(killed):
         story = Story(rig, shop)
         await shop.redeploy()
         for step in itertools.count(1):
-            before = await story.running(OLD)
+            before, number = await story.running(OLD), await last_number(rig)
             first = await story.run(NEW, killed_after=step if killed == "update" else 0)
             if not first.has_succeeded:
                 await asyncio.sleep(step % 2 * 8)
@@ -91,9 +97,9 @@ def test_one_command_brings_back_the_old_image_and_the_old_rows(killed):
             assert await story.running(NEW) & story.migrated()
             started = {each for each in story.containers if each.image == "postgres:2"}
             if killed == "rollback":
-                first = await story.run(killed_after=step)
+                first = await story.run(killed_after=step, to=number)
                 await asyncio.sleep(step % 2 * 8)
-            last = await story.run()
+            last = await story.run(to=number)
             assert last.has_succeeded
             assert first.says("is restored to the backup") or last.says("is restored to the backup")
             rows = await story.running(OLD)
@@ -101,7 +107,7 @@ def test_one_command_brings_back_the_old_image_and_the_old_rows(killed):
             assert rows & story.migrated() == set()
             assert {each for each in story.containers if each.image == "postgres:2"} == started
             # The command is typed once more, and what the old image has written since stays.
-            assert (await story.run()).says("restored already")
+            assert (await story.run(to=number)).says("restored already")
             assert await story.running(OLD) >= rows
             if first.has_succeeded:
                 assert step > 5
@@ -115,9 +121,10 @@ def test_the_noted_backup_outlasts_retention_and_an_update_needs_its_backup():
         story = Story(rig, shop)
         await shop.redeploy()
         await story.running(OLD)
-        assert (await story.run()).says("no earlier apply")
+        assert (await story.run()).says("no backup was made")
         await story.run(NEW)
         await story.running(NEW)
+        await story.run(File(version=3))
         for _ in range(5):
             await shop.back_up_all()
             await asyncio.sleep(20)
@@ -130,8 +137,9 @@ def test_the_noted_backup_outlasts_retention_and_an_update_needs_its_backup():
         assert "postgres:2" not in str(rig.client.read(STATEFUL_SETS, "db", PROJECT)["spec"])
         await shop.bring_all_back()
         await story.running(OLD)
+        number = await last_number(rig)
         assert (await story.run(NEW, backup=False)).has_succeeded
-        assert (await story.run()).says("no backup was made")
+        assert (await story.run(to=number)).says("no backup was made")
 
     scenario.play(0, script, COMPOSE)
 
@@ -151,7 +159,6 @@ def test_a_second_attempt_at_an_update_keeps_the_backup_from_before_the_first(mo
                 outcome = await story.run(file, wait=True)
                 assert outcome.says("not healthy")
                 assert outcome.says("volume data backed up")
-                assert outcome.says("before the last update, which has not succeeded") == (file != NEW)
                 await story.running(file)
         assert (await story.run()).has_succeeded
         assert not await story.running(OLD) & story.migrated()
@@ -200,13 +207,15 @@ def test_a_migration_by_run_is_undone_and_nothing_before_it(service, then):
         await story.running(File(version=0))
         await story.run(OLD)
         before = await story.running(OLD)
+        number = await last_number(rig)
         await start_command(story, File(version=2, tool=service != "db"), service)
         if then != "runs":
             await rig.client.delete(resources.PODS, "command", PROJECT)
             await asyncio.sleep(40)
         if then == "up":
             assert (await story.run(NEW)).says("backed up")
-        assert (await story.run()).has_succeeded
+        assert (await story.run(to=number)).has_succeeded
+        await type_verb(story, Lifecycle.start)
         await asyncio.sleep(60)
         assert not [pod for pod in rig.client.stored(resources.PODS, PROJECT) if pod["metadata"]["name"] == "command"]
         rows = await story.running(OLD)
@@ -224,7 +233,8 @@ def test_an_update_that_renames_its_service_has_a_way_back(options):
         before = await story.running(OLD)
         await story.run(File(service="database", version=2), **options)
         await story.running(NEW)
-        assert (await story.run()).has_succeeded
+        assert (await story.run()).says("database stays stopped")
+        assert (await story.run(OLD, renames={"database": "db"})).has_succeeded
         rows = await story.running(OLD)
         assert before - rows == set()
         assert rows & story.migrated() == set()
@@ -256,7 +266,7 @@ def test_a_pod_that_would_make_the_restore_fail_stops_the_rollback_before_the_se
     scenario.play(0, script, COMPOSE)
 
 
-@pytest.mark.parametrize("steps", ["down up", "up down", "down run down up", "down run", "fail down newer"])
+@pytest.mark.parametrize("steps", ["down up", "up down up", "down run down up", "fail down newer"])
 def test_the_way_back_outlasts_down(steps, monkeypatch):
     async def fail(_rollout, names, **_options):
         if names:
@@ -294,25 +304,6 @@ async def type_verb(story, verb):
     return await story.shop.terminal.run(f"compose {verb.__name__}", command)
 
 
-@pytest.mark.parametrize("between", ["nothing", "stop", "down"])
-def test_an_update_that_works_after_its_timeout_is_the_next_way_back(between):
-    async def script(rig, shop):
-        story = Story(rig, shop)
-        await story.run(OLD)
-        await story.running(OLD)
-        assert (await story.run(NEW, wait=True, timeout=0)).says("after 0 s")
-        before = await story.running(NEW)
-        await asyncio.sleep(10)
-        if between != "nothing":
-            await (take_down(story) if between == "down" else type_verb(story, Lifecycle.stop))
-        assert (await story.run(File(version=3))).says("backed up")
-        await story.running(File(version=3))
-        assert (await story.run()).has_succeeded
-        assert await story.running(NEW) >= before
-
-    scenario.play(0, script, COMPOSE)
-
-
 async def move_out(story):
     """Docker and the transfer of the files are left out."""
 
@@ -346,8 +337,9 @@ def test_after_move_out_no_apply_starts_on_the_stale_claim_unasked(choice):
         await move_out(story)
         if choice != "start":
             await take_down(story)
-        for file, idle in ((OLD, []), (OLD, ["db"]), (None, [])):
-            outcome = await story.run(file, idle=idle)
+        assert not (await story.run()).has_succeeded
+        for idle in ([], ["db"]):
+            outcome = await story.run(OLD, idle=idle)
             assert not outcome.has_succeeded
             assert outcome.says("move-out")
         assert not any(machine.containers for machine in rig.machines.values())

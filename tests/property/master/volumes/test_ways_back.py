@@ -36,57 +36,39 @@ async def write(owner):
     return owner.rows()
 
 
+async def last_number(owner):
+    return (await read_state(owner.client)).history.current.number
+
+
 async def image(owner):
     return images_of((await read_state(owner.client)).workloads)["db"]
 
 
-@pytest.mark.parametrize("earlier", ["rollback", "timeout"])
-def test_the_way_back_from_a_numbered_rollback_is_from_just_before_it(tmp_path, earlier):
-    async def script(rig, _shop):
-        owner = Owner(rig, tmp_path)
-        await deploy(owner, 1, 2)
-        if earlier == "rollback":
-            await deploy(owner, 3, 4)
-            await owner.type("up --rollback --wait")
-        else:
-            with failing_at(AwaitHealthy, RolloutError("too slow", None, "")):
-                await deploy(owner, 3)
-        before = await write(owner)
-        await owner.type("up --rollback --to 1 --wait")
-        await owner.type("up --rollback --with-data --wait")
-        assert before - owner.rows() == set()
-        assert await image(owner) == "postgres:3"
-
-    scenario.play(0, script, COMPOSE)
-
-
 @pytest.mark.parametrize("operation", [Apply, AwaitHealthy])
-@pytest.mark.parametrize("is_updated", [True, False])
-def test_a_rollback_that_was_given_up_is_the_way_back_only_until_the_next_image(tmp_path, operation, is_updated):
+def test_a_rollback_that_was_given_up_does_not_hide_a_later_way_back(tmp_path, operation):
     async def script(rig, _shop):
         owner = Owner(rig, tmp_path)
         await deploy(owner, 1, 2, 3)
-        before = await write(owner)
         with failing_at(operation, RolloutError("too old", None, "")):
             await owner.type("up --rollback --to 1 --wait")
         await deploy(owner, 3)
-        if is_updated:
-            before = await write(owner)
-            await deploy(owner, 4)
-        await owner.type("up --rollback --with-data --wait")
+        before, number = await write(owner), await last_number(owner)
+        await deploy(owner, 4)
+        await owner.type(f"up --rollback --to {number} --with-data --wait")
         assert before - owner.rows() == set()
         assert await image(owner) == "postgres:3"
 
     scenario.play(0, script, COMPOSE)
 
 
-def test_the_rollback_of_an_added_service_keeps_the_way_back(tmp_path):
+def test_a_stopped_service_does_not_bring_its_newer_image_to_restored_data(tmp_path):
     async def script(rig, _shop):
-        owner, file = Owner(rig, tmp_path), tmp_path / "compose.yaml"
+        owner = Owner(rig, tmp_path)
         await deploy(owner, 1, 2)
-        file.write_text(file.read_text().replace('"services": {', '"services": {"other": {"image": "other"}, '))
-        for line in ("up --wait", "up --rollback --wait", "up --rollback --with-data"):
-            await owner.type(line)
+        await owner.type("stop")
+        assert "db would stay stopped" in (await owner.type("up --rollback --to 1 --with-data"))[-1]
+        await owner.type("start db")
+        await owner.type("up --rollback --to 1 --with-data")
         assert await image(owner) == "postgres:1"
 
     scenario.play(0, script, COMPOSE)
@@ -120,7 +102,9 @@ def test_a_backup_that_hangs_does_not_hold_up_a_rollback(tmp_path):
     scenario.play(0, script, COMPOSE)
 
 
-@pytest.mark.parametrize(("line", "operation"), [("stop", RequireStopped), ("up --rollback --with-data", Restore)])
+@pytest.mark.parametrize(
+    ("line", "operation"), [("stop", RequireStopped), ("up --rollback --to 1 --with-data", Restore)]
+)
 def test_nobody_is_told_to_finish_what_start_has_called_off(tmp_path, line, operation):
     async def script(rig, _shop):
         owner = Owner(rig, tmp_path)

@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
+from cli.compose.cluster.history import Entry
 from cli.compose.cluster.objects import CLAIM, images_of, name_of
 from cli.compose.cluster.state import State, record_object
 from cli.compose.convert.conversion import convert
@@ -32,7 +33,6 @@ from cli.compose.plan.lifecycle import plan_restart
 from cli.compose.plan.up import plan_up
 from cli.compose.releases import deploy_list
 from kybern.api.helpers.volume_binding import StorageObject
-from kybern.api.records.backups.volume_backups import MAX_ROLLBACK_BACKUPS
 from kybern.api.types import Pod
 from kybern.claims.whereabouts import Facts
 
@@ -237,8 +237,10 @@ def test_a_restart_backs_up_before_a_tag_that_was_pushed_again_and_says_what_it_
 
 
 def test_the_history_is_bounded(shop):
-    for version in range(1, MAX_ROLLBACK_BACKUPS + 4):
+    for version in range(1, deploy_list.MAX_EARLIER + 4):
         shop.up(web={"image": f"web:{version}"})
     history = shop.state.history
     assert deploy_list.numbered(history, 2) is None
     assert images_of(history.entries[deploy_list.numbered(history, 3)].workloads) == {"web": "web:3"}
+    oldest = Entry(number=99, steps_back=len(history.entries))
+    assert deploy_list.is_back_at(deploy_list.with_deploy(history, history.current, oldest), 0)

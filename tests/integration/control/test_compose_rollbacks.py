@@ -1,0 +1,183 @@
+"""Where a rollback lands, and what it leaves as it is."""
+
+import asyncio
+from unittest.mock import AsyncMock
+
+import pytest
+
+from cli.compose.cluster.objects import RESOURCES, containers_of
+from cli.compose.cluster.rollout import RolloutError
+from cli.compose.cluster.state import read_state
+from cli.compose.execute.objects import Apply
+from cli.compose.execute.pods import AwaitHealthy
+from cli.compose.plan.changes import variables_of
+from cli.compose.verbs.lifecycle import Lifecycle, Scope
+from cli.compose.verbs.up import ApplyOptions
+from kybern.errors import UserError
+from tests.integration.control.compose_shop import open_shop
+
+
+@pytest.fixture
+async def shop(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as opened:
+        opened.world.agents.start = opened.world.agents.stop = 0
+        yield opened
+
+
+async def releases(shop):
+    """Each service's command, which stands for its release."""
+    workloads = (await read_state(shop.client)).workloads
+    return {each["name"]: each["args"][0] for workload in workloads for each in containers_of(workload)}
+
+
+async def variables(shop):
+    state = await read_state(shop.client)
+    return variables_of(containers_of(state.owned["Deployment", "db"])[0], state.owned)
+
+
+def replicas(shop, name):
+    return shop.read(RESOURCES["Deployment"], name)["spec"]["replicas"]
+
+
+async def test_a_rollback_prints_its_target_never_goes_forward_and_then_shows_the_list(shop):
+    for release in ("one", "two", "three"):
+        await shop.apply(f"restart: always, command: {release}")
+    for options, release, is_changed in (
+        ({}, "two", True),
+        ({}, "two", False),
+        ({"to": 1}, "one", True),
+        ({}, "one", False),
+    ):
+        shop.said = ""
+        await shop.roll_back(**options)
+        assert await releases(shop) == {"db": release}
+        assert f"Returning to deploy {2 if release == 'two' else 1} (up -d, " in shop.said
+        assert ("--to 3 is deploy 3" in shop.said) != is_changed
+    await shop.roll_back(to=3)
+    await shop.roll_back()
+    assert await releases(shop) == {"db": "two"}
+
+
+async def test_only_the_pods_of_running_servers_return(shop):
+    async def up(release, more, rest=""):
+        others = (
+            f"  {n}: {{image: b, restart: '{r}', command: {release}}}\n"
+            for n, r in (("idle", "always"), ("task", "no"))
+        )
+        await shop.apply(f"restart: always, command: {release}, {more}", "".join(others) + rest)
+
+    await up("one", "ports: ['8001:80'], x-kybern: {https: a.test}")
+    await shop.complete("task")
+    await up(
+        "two", "ports: ['8002:80'], x-kybern: {https: b.test}", "  added: {image: c, restart: always, command: two}"
+    )
+    await shop.complete("task")
+    await Lifecycle(shop.client, shop).scale({"db": 2})
+    await Lifecycle(shop.client, shop).stop(Scope(["idle"]))
+    before = await shop.client.labelled("Service", "Ingress", "NetworkPolicy", "Job")
+    await shop.roll_back()
+    assert await releases(shop) == {"db": "one", "idle": "two", "task": "two", "added": "two"}
+    assert [replicas(shop, name) for name in ("db", "idle", "added")] == [2, 0, 1]
+    after = await shop.client.labelled("Service", "Ingress", "NetworkPolicy", "Job")
+    assert [each["spec"] for each in after] == [each["spec"] for each in before]
+    for text in ("idle is stopped", "task is a task", "added is not rolled back"):
+        assert text in shop.said
+    await up("one", "ports: ['8001:80'], x-kybern: {https: a.test}")
+    assert replicas(shop, "db") == 1
+
+
+async def test_a_service_that_a_failed_deploy_never_reached_returns_to_what_it_ran(shop, monkeypatch):
+    rest = "configs: {c: {content: %s}}"
+    await shop.apply("command: one, configs: [c], environment: {MODE: one}", rest % "one")
+    apply = Apply.run
+
+    async def until_the_workload(operation, context):
+        if operation.document["kind"] == "Deployment":
+            raise UserError("cut off")
+        await apply(operation, context)
+
+    with monkeypatch.context() as patched, pytest.raises(UserError, match="cut off"):
+        patched.setattr(Apply, "run", until_the_workload)
+        await shop.apply("command: two, configs: [c], environment: {MODE: two}", rest % "two")
+    await shop.apply("command: three, configs: [c], environment: {MODE: three}", rest % "three")
+    await shop.roll_back()
+    assert (await releases(shop), await variables(shop)) == ({"db": "one"}, {"MODE": "one"})
+    assert list(shop.read(RESOURCES["ConfigMap"], "c")["data"].values()) == ["one"]
+
+
+@pytest.mark.parametrize("is_atomic", [False, True])
+async def test_changed_secrets_stay_unless_their_own_deploy_is_undone(shop, monkeypatch, is_atomic):
+    def values(release):
+        return {"MODE": release, "PASSWORD": release, "DB": f"pg://app:{release}@db/shop"}
+
+    async def up(release, **options):
+        (shop.folder / "key").write_text(release)
+        service = f"restart: always, secrets: [key], environment: {values(release)}"
+        await shop.apply(service, "secrets: {key: {file: key}}", ApplyOptions(**options))
+
+    await up("one")
+    if is_atomic:
+        monkeypatch.setattr(AwaitHealthy, "run", AsyncMock(side_effect=[RolloutError("bad", None, ""), None]))
+        with pytest.raises(UserError, match="bad"):
+            await up("two", atomic=True)
+    else:
+        await up("two")
+        await shop.roll_back()
+        assert "it keeps the present DB and PASSWORD" in shop.said or "PASSWORD and DB" in shop.said
+    assert await variables(shop) == values("one" if is_atomic else "two") | {"MODE": "one"}
+    assert list(shop.read(RESOURCES["Secret"], "key")["data"].values()) == ["b25l" if is_atomic else "dHdv"]
+
+
+async def test_atomic_stops_what_did_not_run_at_its_start(shop, monkeypatch):
+    await shop.apply("restart: always, command: one")
+    monkeypatch.setattr(AwaitHealthy, "run", AsyncMock(side_effect=[RolloutError("bad", None, ""), None]))
+    with pytest.raises(UserError, match="bad"):
+        rest = "  added: {image: a, restart: always, command: two}"
+        await shop.apply("restart: always, command: two", rest, ApplyOptions(atomic=True))
+    assert (await releases(shop))["db"] == "one"
+    assert [replicas(shop, name) for name in ("db", "added")] == [1, 0]
+
+
+async def test_a_scheduled_task_follows_its_service_unless_it_is_suspended(shop):
+    def modes():
+        jobs = (shop.read(RESOURCES["CronJob"], f"db-{name}")["spec"] for name in ("due", "off"))
+        return [
+            (each["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]["workingDir"], bool(each.get("suspend")))
+            for each in jobs
+        ]
+
+    tasks = ", ".join(f"{name}: {{at: '0 0 31 2 *', command: dump}}" for name in ("due", "off"))
+    for release in ("one", "two"):
+        await shop.apply(f"restart: always, working_dir: /{release}, x-kybern: {{schedule: {{{tasks}}}}}")
+    await shop.client.api.patch(RESOURCES["CronJob"], "db-off", {"spec": {"suspend": True}}, "shop")
+    await shop.roll_back()
+    assert modes() == [("/one", False), ("/two", True)]
+
+
+async def test_a_port_of_the_node_that_was_closed_stays_closed(shop):
+    await shop.apply("command: one, ports: [{target: 80, published: '8001', mode: host}]")
+    await shop.apply("command: two, expose: [80]")
+    await shop.apply("command: three, network_mode: host")
+    await shop.apply("command: four, expose: [80]")
+    for number, release in ((1, "one"), (3, "three")):
+        await shop.roll_back(to=number)
+        assert await releases(shop) == {"db": release}
+        pod = shop.read(RESOURCES["Deployment"], "db")["spec"]["template"]["spec"]
+        assert "hostPort" not in str(pod)
+        assert not pod.get("hostNetwork")
+
+
+async def test_a_deploy_that_is_killed_between_its_two_records_has_no_entry(shop, monkeypatch):
+    await shop.apply("command: one")
+    await shop.apply("command: two")
+    apply = type(shop.client).apply
+
+    async def until_current(client, document, **options):
+        if document["metadata"]["name"] == "compose.shop.current":
+            raise asyncio.CancelledError
+        return await apply(client, document, **options)
+
+    with monkeypatch.context() as patched, pytest.raises(asyncio.CancelledError):
+        patched.setattr(type(shop.client), "apply", until_current)
+        await shop.apply("command: three")
+    assert [each.number for each in (await read_state(shop.client)).history.entries] == [1, 2]

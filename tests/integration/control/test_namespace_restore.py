@@ -491,3 +491,27 @@ async def test_a_compose_project_of_an_older_backup_comes_back_closed(cluster, t
     said = await cluster.restore(*older_project(), target=target, only=only)
     assert "error" not in said
     assert_closed(cluster.client, target)
+
+
+@pytest.mark.parametrize(
+    ("host", "own", "other", "is_restored"),
+    [
+        ("a.test", "/", "/login", False),
+        ("a.test", "/cart", "/blog", True),
+        ("shop.example.org", "/", "/login", True),
+    ],
+    ids=["taken", "shared", "reserved"],
+)
+async def test_a_site_is_not_restored_around_a_rule_that_it_had_kept_out(cluster, host, own, other, is_restored):
+    def spec(path):
+        backend = {"service": {"name": "web", "port": {"number": 80}}}
+        return {
+            "rules": [{"host": host, "http": {"paths": [{"path": path, "pathType": "Prefix", "backend": backend}]}}]
+        }
+
+    created = {"creationTimestamp": "2020-01-01T00:00:00Z"}
+    site = stored("ingresses/shop/site", "Ingress", "networking.k8s.io/v1", meta=created, spec=spec(own))
+    await cluster.client.create(resources.INGRESSES, {"metadata": {"name": "rival"}, "spec": spec(other)}, "default")
+    said = await cluster.restore(site)
+    assert await cluster.names(resources.INGRESSES) == (["site"] if is_restored else [])
+    assert ("the Ingress default/rival has got a.test/login meanwhile" in said) != is_restored

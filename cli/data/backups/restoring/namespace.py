@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
-from cli.data.backups.restoring import images, later_restrictions, namespace_plan, staging_copy
+from cli.data.backups.restoring import images, later_restrictions, namespace_plan, staging_copy, taken_hosts
 from cli.data.backups.restoring.namespace_plan import Choice, Live, Plan
 from cli.data.backups.restoring.object_creator import Creator, Outcome, read_live
 from cli.data.backups.restoring.source import Source, describe, keyring_of
@@ -82,6 +82,8 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
     )
     plan = namespace_plan.make(saved, objects, live, choice, backup.short_id)
     plan = await staging_copy.separate_plan(api, plan, choice.namespace, choice.target, tell, staging=choice.staging)
+    if choice.target == choice.namespace:
+        plan = await taken_hosts.without_taken(api, plan, saved, choice.names)
     own = list(plan.objects)
     claims = [stored for stored in own if stored.plural == "persistentvolumeclaims"]
     awaited = await source.awaited(claims, backup if choice.prefix else None, tell, [saved])

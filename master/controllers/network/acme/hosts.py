@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
+from kybern.api.records.ingress.claims import Claims
 from kybern.api.records.ingress.host_ownership import CertificateClaim, Ownership, Problems, Reservations
 from kybern.api.types.acme import MAX_HOSTS, secret_of
 from kybern.api.types.gateways import RoutingTable
 from kybern.api.types.ingresses import Ingress
 from kybern.config.models import AcmeDns
 from kybern.key import Key
-from master.controllers.network.acme.claims import Claims
 
 # So many hosts of a namespace get a place in the table even if other namespaces' certificates fill it.
 MIN_HOSTS_PER_NAMESPACE = 50

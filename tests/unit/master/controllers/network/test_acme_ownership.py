@@ -8,13 +8,13 @@ from ipaddress import IPv4Address
 
 import pytest
 
+from kybern.api.records.ingress.claims import Claims
 from kybern.api.records.ingress.host_ownership import Budget, Ownership, Problems
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.types.acme import AcmeTable, HostState, secret_of
 from kybern.api.types.gateways import RoutingTable
 from kybern.api.types.ingresses import Ingress
 from kybern.key import Key
-from master.controllers.network.acme.claims import Claims
 from master.controllers.network.acme.hosts import needed_hosts
 from node.proxy.ingress.config import acme
 from node.proxy.ingress.config.access_log import AccessLogs

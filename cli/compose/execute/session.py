@@ -155,6 +155,8 @@ class Session:
                 if was_preemptible := wave[0].is_preemptible():
                     await self.lock.set_preemptible()
                 await run_wave(wave, context)
+            if was_preemptible and plan.is_deploy and plan.is_verified:
+                await self.lock.confirm()
         except LostLockError:
             # Losing the lock during the last wait is no failure, because everything was applied. But if the other
             # command has applied other manifests, the healthy services are not this command's, so it must not report

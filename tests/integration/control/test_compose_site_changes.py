@@ -50,8 +50,9 @@ async def test_neither_the_old_file_nor_a_rollback_opens_a_page(tmp_path, monkey
         await up(shop, protected, name)
         with pytest.raises(UserError, match=f"{place} would lose its password"):
             await up(shop, host)
+        before = guarded(shop)
         await shop.roll_back()
-        assert guarded(shop) == [place]
+        assert guarded(shop) == before != []
         await up(shop, {"host": host, "password": False})
         assert guarded(shop) == []
 

@@ -20,7 +20,6 @@ from cli import main
 from cli.compose.cluster.objects import ProjectClient, images_of
 from cli.compose.cluster.state import read_state
 from cli.compose.convert.storage import local_docker
-from cli.compose.releases.state_machine import point_slot
 from cli.util import compose_project
 from cli.util.compose_selection import Selection
 from kybern.api import resources
@@ -176,17 +175,16 @@ class Player:
     async def _show_history(self):
         history = (await read_state(ProjectClient(self._world.api, self._namespace, self._namespace))).history
         lines = []
-        for slot, entry in history.entries.items():
+        for entry in history.entries:
             facts = {
                 " ".join(sorted(images_of(entry.workloads).values())): True,
-                "unfinished": not entry.has_succeeded,
+                "a run": entry.tried,
+                "a rollback": entry.steps_back,
+                "unfinished": not entry.is_applied,
                 "down": entry.is_down,
-                "has a backup": entry.backups.claims,
-                f"phase {entry.backups.phase}": entry.backups.phase,
+                "left with a backup": any(entry.backups.values()),
             }
-            arrow = "  <- rollback point" * bool(entry.backups.claims and slot == point_slot(history))
-            if entry.revision:
-                lines.append(f"{slot}: deploy {entry.number}, {', '.join(filter(facts.get, facts))}{arrow}")
+            lines.append(f"deploy {entry.number}: {', '.join(filter(facts.get, facts))}")
         return lines
 
     async def _show_ports(self):

@@ -343,7 +343,9 @@ SUITES = (
         "compare-compose",
         "generated Compose projects against Docker Compose, on both runtimes",
         full=_on_both_runtimes("python -m tests.compare.compose"),
-        smallest=_on_both_runtimes("python -m tests.compare.compose --count 1 --stories 1 --sequences 1 --seed 21"),
+        smallest=_on_both_runtimes(
+            "python -m tests.compare.compose --count 1 --stories 1 --sequences 1 --releases 1 --seed 21"
+        ),
         purposes=_LAB_WITH_TOOLS,
         programs=("micromamba",),
     ),

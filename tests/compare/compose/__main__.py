@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from kybern.errors import UserError
 from lab.cluster.state import CONTAINERD, DOCKER
@@ -22,11 +23,13 @@ from tests.compare.compose.edits import EDITS, Story
 from tests.compare.compose.generator import features, generate
 from tests.compare.compose.match import Match
 from tests.compare.compose.player import STEPS
+from tests.compare.compose.releases import Releases
 from tests.compare.compose.sequences import LENGTH, Sequence
 from tests.compare.compose.sides import Side, two_sides
 from tests.compare.control_planes import ROOT
 
 _COVERAGE_SEEDS = 1000
+_Typed = TypeVar("_Typed", bound=Sequence | Releases)
 
 
 def parse() -> argparse.Namespace:
@@ -37,6 +40,7 @@ def parse() -> argparse.Namespace:
     add("--count", type=int, default=200, help="projects (default: %(default)s)")
     add("--stories", type=int, default=20, help="projects whose data goes through edits (default: %(default)s)")
     add("--sequences", type=int, default=20, help="random sequences of verbs and edits (default: %(default)s)")
+    add("--releases", type=int, default=20, help="projects that go through releases (default: %(default)s)")
     add("--seed", type=int, default=random.randrange(10**9), help="the first seed (default: a fresh one)")
     add("--feature", action="append", default=[], choices=list(features()), help="only these, in every service")
     add("--width", type=int, default=6, help="projects at once (default: %(default)s)")
@@ -76,20 +80,17 @@ def tell(options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> St
     return story
 
 
-def type_verbs(options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> Sequence:
+def type_verbs(kind: type[_Typed], options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> _Typed:
     """Compare the verbs of a seed, and report them."""
-    sequence = Sequence(sides, seed, options.patience)
-    sequence.play()
+    played, name = kind(sides, seed, options.patience), kind.__name__.lower()
+    played.play()
     if options.results:
         options.results.mkdir(parents=True, exist_ok=True)
-        result = {"steps": sequence.steps, **asdict(sequence.verdict)}
-        (options.results / f"sequence-{seed}.json").write_text(json.dumps(result, indent=2))
-    lines = [*sequence.steps, *sequence.verdict.unexplained.values()] if sequence.verdict.unexplained else []
-    print(
-        "\n    ".join([f"sequence {seed}: {len(sequence.steps)} commands", *(line[:1000] for line in lines)]),
-        flush=True,
-    )
-    return sequence
+        result = {"steps": played.steps, **asdict(played.verdict)}
+        (options.results / f"{name}-{seed}.json").write_text(json.dumps(result, indent=2))
+    lines = [*played.steps, *played.verdict.unexplained.values()] if played.verdict.unexplained else []
+    print("\n    ".join([f"{name} {seed}: {len(played.steps)} commands", *(line[:1500] for line in lines)]), flush=True)
+    return played
 
 
 def play(options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> Match:
@@ -125,11 +126,13 @@ def main() -> int:
             matches = list(pool.map(partial(play, options, sides), range(options.seed, options.seed + options.count)))
             stories = list(pool.map(partial(tell, options, sides), range(options.seed, options.seed + options.stories)))
             seeds = range(options.seed, options.seed + options.sequences)
-            sequences = list(pool.map(partial(type_verbs, options, sides), seeds))
+            sequences = list(pool.map(partial(type_verbs, Sequence, options, sides), seeds))
+            seeds = range(options.seed, options.seed + options.releases)
+            teams = list(pool.map(partial(type_verbs, Releases, options, sides), seeds))
     except (UserError, LabError) as error:
         print(f"error: {error}", file=sys.stderr)
         return 2
-    verdicts = [each.verdict for played in (matches, stories, sequences) for each in played]
+    verdicts = [each.verdict for played in (matches, stories, sequences, teams) for each in played]
     subjects = Counter(subject for verdict in verdicts for subject in set(verdict.known.values()))
     for subject, count in subjects.most_common():
         print(f"known, in {count} projects: {subject}")
@@ -142,7 +145,9 @@ def main() -> int:
     print(f"{len(stories)} stories of {len(EDITS)} edits each: {astray} differ")
     apart = sum(bool(sequence.verdict.unexplained) for sequence in sequences)
     print(f"{len(sequences)} sequences of {LENGTH} commands each: {apart} differ")
-    return 1 if differing or astray or apart or missing else 0
+    behind = sum(bool(team.verdict.unexplained) for team in teams)
+    print(f"{len(teams)} projects that go through releases: {behind} differ")
+    return 1 if differing or astray or apart or behind or missing else 0
 
 
 if __name__ == "__main__":

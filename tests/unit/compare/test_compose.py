@@ -8,7 +8,7 @@ import pytest
 
 from cli.compose.convert.conversion import convert
 from cli.compose.load.project import LoadOptions, load
-from tests.compare.compose import known, schema
+from tests.compare.compose import known, releases, schema
 from tests.compare.compose.generator import Generated, generate
 from tests.compare.compose.verdict import Verdict
 
@@ -23,6 +23,16 @@ def test_generated_projects_convert_and_their_edit_changes_one_service(tmp_path:
         assert sum(service != after.services[name] for name, service in before.services.items()) == 1
         before.write(tmp_path)
         assert convert(load(LoadOptions([tmp_path], {"WORD": "word"}))).workloads
+
+
+def test_a_rollback_is_compared_with_the_release_before_the_last_and_the_present_numbers(tmp_path: Path) -> None:
+    first, scale, release, rollback, again, *_ = releases.steps(1)
+    assert scale.lines == ("scale --no-deps worker=3",)
+    assert release.file.release != first.file.release == rollback.file.release == again.file.release
+    # The release has set the number back to the file's.
+    assert rollback.for_compose == ("up -d --no-deps --scale web=1 --scale worker=2 web worker",)
+    release.file.generated().write(tmp_path)
+    assert len(convert(load(LoadOptions([tmp_path], {}))).workloads) == 4
 
 
 def test_a_new_key_of_the_schema_is_reported() -> None:

@@ -117,7 +117,7 @@ SUITES = (
     ),
     Suite(
         "promises",
-        "scope, access, rows and requests through histories of Compose commands, restores and kills, on virtual time",
+        "scope, access, rows, requests and releases through histories of commands, restores and kills, on virtual time",
         full="PYTHONHASHSEED=1 python -m tests.property.master.promises 0 9999 --processes 0",
         smallest="PYTHONHASHSEED=1 python -m tests.property.master.promises 0 2",
         root=False,

@@ -6,15 +6,30 @@ import json
 from kybern.formats.image_archive import config_of, image_archive
 from kybern.host import example_images
 from tests.property.master.promises.files import DB_PORT, PLAIN_PORT, WEB_PORTS
-from tests.property.master.promises.world import DAMAGE
+from tests.property.master.promises.world import DAMAGE, SCHEMA
 
 # Each role answers every page with its role and its pod's address. The front answers `/` only if web does. The
 # database commits a row every two seconds. A release whose image or code ends in `-bad` damages the rows and exits.
+# A task lets the database do its work, and leaves a file there with the prefix `RUN`, its role and its exit code.
+RUN = "run-"
 _PROGRAM = f"""
 trap 'exit 0' TERM
+ask() {{
+  for try in $(seq 20); do timeout 5 wget -qO- "http://$DATABASE_HOST:{DB_PORT}/cgi-bin/$1" && break; sleep 1; done
+}}
+finish() {{ ask "mark?{RUN}$ROLE-$1-$(cat /proc/sys/kernel/random/uuid)"; exit $1; }}
+case $ROLE in
+  smoke) ask marks | grep -qx {DAMAGE} && finish 3; finish 0 ;;
+  migrate)
+    newest=$(ask marks | sed -n 's/^{SCHEMA}//p' | sort -n | tail -1) own=${{RELEASE%-*}}
+    [ $RELEASE = $own-fails ] || [ ${{newest:-0}} -gt $own ] && finish 1
+    [ $RELEASE = $own-damages ] && ask "mark?{DAMAGE}"
+    ask "mark?{SCHEMA}$own"; finish 0 ;;
+esac
+[ -d /shared ] && [ -z "$(ls /shared)" ] && touch /shared/from-$ROLE
 case "$RELEASE $(cat /app/main.py 2>/dev/null)" in *-bad*)
   [ $ROLE = db ] && touch /rows/{DAMAGE}
-  [ -n "$DATABASE_HOST" ] && timeout 2 wget -qO- http://$DATABASE_HOST:{DB_PORT}/cgi-bin/damage
+  [ -n "$DATABASE_HOST" ] && timeout 2 wget -qO- http://$DATABASE_HOST:{DB_PORT}/cgi-bin/mark?{DAMAGE}
   exit 1
 esac
 mkdir -p /www/admin /www/cgi-bin; cd /www
@@ -23,7 +38,8 @@ program() {{ printf '#!/bin/sh\\n%s\\n' "$2" >cgi-bin/$1; chmod +x cgi-bin/$1; }
 case $ROLE in
   db)
     PORT={DB_PORT}
-    program damage 'touch /rows/{DAMAGE}; echo'
+    program mark 'touch /rows/$QUERY_STRING; echo'
+    program marks 'echo; ls /rows'
     while :; do : >/rows/w$(date +%s); sleep 2; done & ;;
   front)
     rm index.html

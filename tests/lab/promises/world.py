@@ -3,7 +3,7 @@
 import asyncio
 import re
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from aiohttp import ClientSession
@@ -13,19 +13,20 @@ from kybern.api.helpers.volume_binding import path_in
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.client.objects import ObjectsClient
 from lab.cluster.state import Lab
-from tests.lab.promises.images import Images
+from tests.lab.promises.images import RUN, Images
 from tests.lab.promises.packets import Packets
 from tests.lab.promises.terminal import Terminal
 from tests.property.master.promises.checker import View, is_ready
 from tests.property.master.promises.files import Names
-from tests.property.master.promises.world import DAMAGE, Outcome
+from tests.property.master.promises.world import DAMAGE, SCHEMA, Outcome
 
 _RUNNING = ("Pod", "Deployment", "StatefulSet")
-_OTHERS = ("Service", "Ingress", "NetworkPolicy", "Secret", "ConfigMap", "CronJob", "PersistentVolumeClaim")
+_OTHERS = ("Service", "Ingress", "NetworkPolicy", "Secret", "ConfigMap", "CronJob", "Job", "PersistentVolumeClaim")
 _RESOURCES = {each.kind: each for each in resources.BUILT_IN if each.kind in (*_RUNNING, *_OTHERS)}
 # Pods have settled once they have stayed as they are for the first of these times, and are given up after the second.
 _QUIET_SECONDS, _SETTLE_TIMEOUT = 4.0, 90.0
 _KILL_STEP_SECONDS = 0.05
+_KEEP_SITES = ("up", "restart", "scale")
 _FIRST_PORT, _PORT_PAIRS = 20_000, 4000
 
 
@@ -52,6 +53,8 @@ class LabWorld:
         (self._node,) = shared.lab.file.nodes
         self._packets = Packets(shared.session, shared.terminal, shared.lab.address(self._node), self.names)
         self._state, self._backup, self._began = [], "", time.monotonic()
+        # The files that the runs of tasks have left so far.
+        self._runs = set[str]()
 
     def tell(self, text):
         with (self.folder / "story").open("a") as story:
@@ -86,37 +89,57 @@ class LabWorld:
         self._state = [*namespaces, *volumes, *running, *await self._read(namespaces, _OTHERS)]
         pods = [f"{each['metadata']['name']} {is_ready(each)}" for each in running if each["kind"] == "Pod"]
         self.tell(f"    pods, and whether they are ready: {', '.join(pods)}")
-        return Outcome("", [before, self._state])
+        files = (name for each in namespaces for name in self.files(each["metadata"]["name"], "rows"))
+        added = {name for name in files if name.startswith(RUN)} - self._runs
+        self._runs |= added
+        runs = [(role, int(code)) for _, role, code, *_ in (name.split("-") for name in added)]
+        return Outcome("", [before, self._state], runs=runs)
 
     def rows(self, namespace):
+        files = self.files(namespace, "rows") if self.view(namespace).pods("db") else set()
+        return {name for name in files if name.startswith(("w", SCHEMA, DAMAGE))} or None
+
+    def files(self, namespace, claim):
         """The lab keeps its nodes' volumes where this machine can read them."""
         view = self.view(namespace)
-        if not view.pods("db") or not (claim := view.get("PersistentVolumeClaim", "rows")):
-            return None
-        if (volume := view.get("PersistentVolume", claim["spec"].get("volumeName"))) is None:
-            return None
+        bound = (view.get("PersistentVolumeClaim", claim) or {}).get("spec", {}).get("volumeName")
+        if (volume := view.get("PersistentVolume", bound)) is None:
+            return set()
         folder = self._shared.lab.folder / "volumes" / self._node / Path(path_in(volume["spec"])).name
-        return {file.name for file in folder.iterdir() if file.name.startswith("w") or file.name == DAMAGE}
+        return {file.name for file in folder.glob("*")}
 
     async def disagreements(self, namespace):
         return await self._packets.disagreements(self.view(namespace))
 
     # --- typing
 
-    async def _type(self, line, **options):
-        text, code = await self._terminal.type(f"kybern {line}", folder=self.folder, **options)
-        self.tell("\n            ".join([f"    kybern {line}: exit code {code}", *text.splitlines()]))
-        return Outcome(text, (await self.settle()).states, has_succeeded=code == 0, was_killed=code < 0)
+    async def _type(self, *lines, **options):
+        """Each line follows at once if the one before has succeeded."""
+        said, code = "", 0
+        for line in lines:
+            text, code = await self._terminal.type(f"kybern {line}", folder=self.folder, **options)
+            self.tell("\n            ".join([f"    kybern {line}: exit code {code}", *text.splitlines()]))
+            said += text
+            if code:
+                break
+        # The exit code of `wait` is that of the task.
+        has_succeeded = code == 0 or "exited with status code" in said
+        return replace(await self.settle(), text=said, has_succeeded=has_succeeded, was_killed=code < 0, exit_code=code)
 
     async def compose(self, project, line, file, variables, kill_at):
         await self._shared.images.provide(file.images)
         file.write(self.folder, self.names)
         kill_after = kill_at * _KILL_STEP_SECONDS if kill_at else None
-        async with self._packets.visiting(self.view(project).hosts if line.startswith("up") else ()) as failures:
-            outcome = await self._type(f"compose -p {project} {line}", variables=variables, kill_after=kill_after)
+        async with self._packets.visiting(self.view(project).hosts if line.startswith(_KEEP_SITES) else ()) as failures:
+            lines = (f"compose -p {project} {verb}" for verb in line.split(" && "))
+            outcome = await self._type(*lines, variables=variables, kill_after=kill_after)
         self.tell(f"    failed visits: {dict(failures)}")
         outcome.failures = failures
         return outcome
+
+    async def deploys(self, project):
+        text, _ = await self._terminal.type(f"kybern compose -p {project} history", folder=self.folder)
+        return [int(number) for number in re.findall(r"(?m)^\d+\b", text)]
 
     async def back_up_project(self, _namespace):
         """Objects are only backed up with the whole cluster. Another history's volume may fail that command."""

@@ -1,1 +1,1 @@
-"""Generated histories of Compose commands, edits by hand and restores, checked against the four promises."""
+"""Generated histories of Compose commands, edits by hand and restores, checked against Compose's promises."""

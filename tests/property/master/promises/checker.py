@@ -9,7 +9,7 @@ import itertools
 from collections import defaultdict
 from typing import NamedTuple
 
-from tests.property.master.promises.files import DB_PORT, PAGES, PLAIN_PORT, REMOVED_USER
+from tests.property.master.promises.files import DB_PORT, PAGES, PLAIN_PORT, REMOVED_USER, TASKS
 
 _NGINX = "nginx.ingress.kubernetes.io/"
 _MOVED_PORTS = "kybern.io/moved-ports"
@@ -23,6 +23,14 @@ class Access(NamedTuple):
     who: str
     role: str
     page: str = "anything"
+
+
+class Release(NamedTuple):
+    """What a container starts with."""
+
+    tag: str
+    code: str
+    variables: dict[str, str]
 
 
 def role_of(pod_spec):
@@ -70,9 +78,9 @@ class View:
                 self._by_kind[one["kind"]].append(one)
         self._namespaces = {one["metadata"]["name"]: one["metadata"] for one in self.all("Namespace")}
         # By role.
-        self.workloads = {
-            role_of(one["spec"]["template"]["spec"]): one for one in self.all("Deployment", "StatefulSet")
-        }
+        every = {role_of(one["spec"]["template"]["spec"]): one for one in self.all("Deployment", "StatefulSet", "Job")}
+        self.workloads = {role: one for role, one in every.items() if role not in TASKS}
+        self.tasks = {role: one for role, one in every.items() if role in TASKS}
 
     def all(self, *kinds):
         return [one for kind in kinds for one in self._by_kind[kind]]
@@ -92,10 +100,35 @@ class View:
     def ready_pods(self, role):
         return list(filter(is_ready, self.pods(role)))
 
-    def works(self, but=()):
-        """Whether each service has one pod, and that is ready."""
-        roles = self.workloads.keys() - but
-        return bool(self.workloads) and all(len(self.ready_pods(role)) == len(self.pods(role)) == 1 for role in roles)
+    @property
+    def numbers(self):
+        """How many containers each role is to have."""
+        return {role: one["spec"]["replicas"] for role, one in self.workloads.items()}
+
+    def is_well(self, role):
+        """Whether a service has all its pods, and they are ready."""
+        return 0 < self.numbers.get(role, 0) == len(self.ready_pods(role)) == len(self.pods(role))
+
+    def works(self):
+        return bool(self.workloads) and all(map(self.is_well, self.workloads))
+
+    def release(self, pod_spec):
+        copies = (each["configMap"]["name"] for each in pod_spec.get("volumes", ()) if "configMap" in each)
+        code = "".join(text for name in copies for text in (self.get("ConfigMap", name) or {}).get("data", {}).values())
+        return Release(pod_spec["containers"][0]["image"].partition(":")[2], code, self.variables(pod_spec))
+
+    def releases(self):
+        """By role, what the next container of each service or task gets."""
+        every = self.workloads | self.tasks
+        return {role: self.release(one["spec"]["template"]["spec"]) for role, one in every.items()}
+
+    def can_start(self, pod_spec):
+        """Whether the variables and files that a pod refers to exist."""
+        sources = (each.get("valueFrom", {}).get("secretKeyRef") for each in pod_spec["containers"][0].get("env", ()))
+        copies = (each["configMap"]["name"] for each in pod_spec.get("volumes", ()) if "configMap" in each)
+        return all(self.get("ConfigMap", name) for name in copies) and all(
+            each["key"] in (self.get("Secret", each["name"]) or {}).get("data", {}) for each in filter(None, sources)
+        )
 
     def listening_port(self, pod_spec):
         """A running container keeps the `PORT` that it has started with, and its pod declares that one."""
@@ -158,7 +191,7 @@ class View:
             return "held"
         selector, pods = service["spec"].get("selector"), filter(is_ready, self.all("Pod"))
         if not (specs := [pod["spec"] for pod in pods if selector and _selects(selector, pod["metadata"]["labels"])]):
-            return "held"
+            return "held" if all(map(self.numbers.get, self._roles_behind(service))) else "stopped"
         if (port := _service_port(service, route[1]["port"])) is None:
             return "no such port"
         # As in Kubernetes, a pod that lacks a named port is no endpoint of it.

@@ -13,6 +13,35 @@ def first_file(rng):
     return replace(file, has_task=rng.random() < 0.4)
 
 
+def with_team(file, rng):
+    """The project of a small team. Two containers of web would be two writers of its uploads."""
+    workers = rng.choice([0, 1, 1, 3])
+    return replace(
+        file, db="db", replicas=1 if file.has_uploads else rng.choice([1, 2]), workers=workers,
+        health_check=rng.choices(["", "true", "false"], [4, 5, 1])[0], setting="THEME=0", credential="API_TOKEN=0",
+        has_shared_volume=bool(workers) and rng.random() < 0.3, has_migration=rng.random() < 0.6,
+        has_smoke_test=rng.random() < 0.4, smoke_restart=rng.choice(["", "no"]),
+    )  # fmt: skip
+
+
+def team_release(file, rng):
+    """A new image for web, the worker and the migration, at times with other settings."""
+    fault = rng.choice(["", "", "", "-damages", "-fails"]) if file.has_migration else ""
+    file = reconfigure(file, rng) if rng.random() < 0.3 else file
+    return replace(file, web_image=_next(file.web_image, rng), migration_fault=fault)
+
+
+def reconfigure(file, rng):
+    value = rng.randrange(1, 1000)
+    changes = [
+        {"setting": f"THEME={value}"},
+        {"credential": f"{rng.choice(['API_TOKEN', 'MAIL_TOKEN'])}={value}"},
+        {"health_check": rng.choice(["", "true", "true", "false"])},
+        {"workers": file.workers and rng.randint(1, 3), "replicas": 1 if file.has_uploads else 3 - file.replicas},
+    ]
+    return replace(file, **rng.choice(changes))
+
+
 def _next(version, rng):
     return f"{int(version.removesuffix('-bad')) + 1}{'-bad' if rng.random() < 0.4 else ''}"
 

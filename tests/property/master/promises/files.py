@@ -9,6 +9,8 @@ DB_PORT = 5432
 WEB_PORTS, PLAIN_PORT = (8080, 3000), 80
 PASSWORD = "secret"
 REMOVED_USER = "bob"
+# The roles that do their work and exit.
+TASKS = ("migrate", "smoke")
 
 
 @dataclass(frozen=True)
@@ -55,6 +57,23 @@ class File:
     # The name of the secret that lists them.
     user_list: str = "users"
     has_task: bool = False
+    # The numbers of containers. The worker has web's release, and runs even if that crashes in web.
+    replicas: int = 1
+    workers: int = 0
+    # The command of web's health check, which is `true` or `false`.
+    health_check: str = ""
+    # Whether web and the worker, which depends on it, have a volume that the first to start fills.
+    has_shared_volume: bool = False
+    # The migration has web's release too. It fails on the schema of a later one.
+    has_migration: bool = False
+    # `-damages` or `-fails`.
+    migration_fault: str = ""
+    # A test that fails if the rows are damaged, and whose image never changes. It has `restart: "no"`, or no `restart`.
+    has_smoke_test: bool = False
+    smoke_restart: str = ""
+    # Further variables of web, as `NAME=VALUE`.
+    setting: str = ""
+    credential: str = ""
 
     def __str__(self):
         edits = (
@@ -68,17 +87,32 @@ class File:
         return "front" if self.has_front else "web"
 
     @property
-    def images(self):
-        return {
-            f"web:{self.web_image}",
-            "stats:1",
-            *[f"db:{self.db_image}"] * bool(self.db),
-            *["front:1"] * self.has_front,
+    def tags(self):
+        """The tag of each role's image, without the service that has a profile."""
+        release = self.web_image.removesuffix("-bad")
+        tags = {
+            "web": self.web_image,
+            "db": self.db and self.db_image,
+            "front": self.has_front and "1",
+            "worker": self.workers and release,
+            "migrate": self.has_migration and release + self.migration_fault,
+            "smoke": self.has_smoke_test and "1",
         }
+        return {role: tag for role, tag in tags.items() if tag}
+
+    @property
+    def images(self):
+        return {"stats:1", *(f"{role}:{tag}" for role, tag in self.tags.items())}
+
+    @property
+    def numbers(self):
+        """How many containers each role has that is no task."""
+        return {role: {"web": self.replicas, "worker": self.workers}.get(role, 1) for role in self.tags.keys() - TASKS}
 
     @property
     def crashes(self):
-        return any(part.endswith("-bad") for part in (*self.images, self.code))
+        """Whether one of its services never becomes healthy."""
+        return any(part.endswith("-bad") for part in (*self.images, self.code)) or self.health_check == "false"
 
     def write(self, folder, names):
         (folder / "app").mkdir(parents=True, exist_ok=True)
@@ -93,9 +127,11 @@ class File:
         services = {"web": self._web(names), "stats": stats, **({self.db: self._db(names)} if self.db else {})}
         if self.has_front:
             services["front"] = {"image": "front:1", "expose": [PLAIN_PORT], "depends_on": ["web"], "x-kybern": {}}
+        services |= {role: service for role, service in self._helpers().items() if role in self.tags}
         if self.hosts:
             services[self.entry]["x-kybern"]["https"] = self._sites(names)
-        volumes = {name: None for name, is_used in (("rows", self.db), ("uploads", self.has_uploads)) if is_used}
+        is_used = {"rows": self.db, "uploads": self.has_uploads, "shared": self.has_shared_volume}
+        volumes = dict.fromkeys(filter(is_used.get, is_used))
         document = {
             "name": names.project,
             "services": services,
@@ -106,6 +142,8 @@ class File:
 
     def _web(self, names):
         schedule = {"invoices": {"at": "0 3 * * *", "command": "send"}}
+        after = {self.db: {"condition": "service_started"}, "migrate": {"condition": "service_completed_successfully"}}
+        check = {"test": ["CMD", self.health_check], "interval": "2s", "retries": 1}
         return {
             "image": f"web:{self.web_image}",
             "restart": "always",
@@ -114,13 +152,33 @@ class File:
                 "DATABASE_PASSWORD=${DATABASE:-production}",
                 f"PORT={self.listens_on}",
                 f"DATABASE_HOST={self.db}",
+                *filter(None, (self.setting, self.credential)),
             ],
             "expose": [self.listens_on],
             "ports": [f"{names.web_port}:{self.listens_on}"] * self.web_is_published,
-            "volumes": ["./app:/app:ro", *["uploads:/uploads"] * self.has_uploads],
-            "depends_on": [self.db] if self.db else [],
+            "volumes": ["./app:/app:ro", *["uploads:/uploads"] * self.has_uploads, *self._shared_mounts()],
+            "depends_on": after if self.has_migration else [self.db] if self.db else [],
             "x-kybern": {"schedule": schedule} if self.has_task else {},
+            **({"healthcheck": check} if self.health_check else {}),
+            **({"deploy": {"replicas": self.replicas}} if self.replicas > 1 else {}),
         }
+
+    def _shared_mounts(self):
+        return ["shared:/shared"] * self.has_shared_volume
+
+    def _helpers(self):
+        services = {
+            "worker": {
+                "restart": "always",
+                "depends_on": [self.db, *["web"] * self.has_shared_volume],
+                "volumes": self._shared_mounts(),
+                "deploy": {"replicas": self.workers},
+            },
+            "migrate": {"restart": "no", "depends_on": [self.db]},
+            "smoke": {"depends_on": ["web"], **({"restart": self.smoke_restart} if self.smoke_restart else {})},
+        }
+        common = {"environment": [f"DATABASE_HOST={self.db}"]}
+        return {role: {"image": f"{role}:{self.tags.get(role)}", **common, **each} for role, each in services.items()}
 
     def _db(self, names):
         port = f"{names.db_port}:{DB_PORT}"

@@ -1,6 +1,5 @@
 """Checks the four promises of docs/design/compose-plans.md after each operation. It uses none of the product's code."""
 
-import re
 from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -158,21 +157,6 @@ class Judge:
 
     def pass_rows_on(self, old, new):
         self._rows[new] = self._rows.get(old, set())
-
-    def check_way_back(self, outcome, namespace, safe_rows, *, may_refuse):
-        """A rollback with the data must return to the last release that worked, with all rows up to its end."""
-        operation, rows = "a rollback with data", self._world.rows(namespace) or set()
-        self.done["a rollback to known rows"] += outcome.has_succeeded
-        stopped = {"stats"} if outcome.says("stats stays stopped") else ()
-        if not outcome.has_succeeded:
-            if not may_refuse:
-                self.violate("rows", "a release", "there is no backup to return to")
-        elif DAMAGE in rows or not self._world.view(namespace).works(but=stopped):
-            self.violate("rows", operation, "a release that never worked is back")
-        elif safe_rows - rows:
-            self.violate("rows", operation, "rows from before the last release are gone")
-        elif not re.search(r"\d\d:\d\d", outcome.text):
-            self.violate("rows", operation, "nobody was told from when on rows are given up")
 
     # --- requests
 

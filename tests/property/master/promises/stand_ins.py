@@ -1,9 +1,8 @@
-"""What the promises need besides the simulation of volumes: releases that crash, and managers of fields."""
+"""What the promises need besides the simulation of volumes: the commands' clock and streams, and managers of fields."""
 
 import asyncio
 import contextlib
 import hashlib
-from datetime import timedelta
 from types import SimpleNamespace
 from unittest import mock
 
@@ -11,53 +10,17 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.defaults import apply_defaults
-from kybern.api.errors import StatusError, not_found
+from kybern.api.errors import Cause, invalid, not_found
+from kybern.api.kinds.batch import JOBS
 from kybern.api.managed_fields import apply, track_update
 from kybern.api.records.routes import volume_files
 from kybern.api.schema import load
-from kybern.clock import rfc3339
 from master.rest.volume_files import locate
-from tests.property.master.promises.world import DAMAGE
-from tests.property.master.volumes.agent import Agent
 from tests.property.master.volumes.edges import names_in
 from tests.property.master.volumes.typed_commands import Connection
 
 # The kinds for which it matters who has written a field.
 _MANAGED = ("ingresses", "services", "networkpolicies", "secrets", "configmaps", "cronjobs")
-
-
-class CrashingAgent(Agent):
-    """A pod whose image or code ends in `-bad` damages the database of its namespace, and keeps crashing."""
-
-    async def _report(self, pod):
-        if not self._is_bad(pod):
-            await super()._report(pod)
-            return
-        for container in self._machine.containers.values():
-            for mount in container.mounts:
-                if mount.database == f"{pod.namespace}:/rows":
-                    (mount.directory / DAMAGE).touch()
-        # It is reported as a crash loop from then on, which is all that a command can see of it.
-        now, container = self._rig.clock.now(), pod.spec.containers[0]
-        last = {"exitCode": 1, "startedAt": rfc3339(now), "finishedAt": rfc3339(now + timedelta(seconds=1))}
-        crashed = {
-            "name": container.name, "image": container.image, "imageID": "", "containerID": "sim://1", "ready": False,
-            "restartCount": 2, "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": last},
-        }  # fmt: skip
-        status = {
-            "phase": "Running",
-            "containerStatuses": [crashed],
-            "conditions": [{"type": "Ready", "status": "False"}],
-        }
-        with contextlib.suppress(StatusError):
-            await self.client.patch(resources.PODS, pod.name, {"status": status}, pod.namespace, subresource="status")
-        await asyncio.Event().wait()
-
-    def _is_bad(self, pod):
-        names = (volume.config_map.name for volume in pod.spec.volumes if volume.config_map is not None)
-        code = (self._rig.client.read(resources.CONFIG_MAPS, name, pod.namespace) or {} for name in names)
-        texts = (pod.spec.containers[0].image, *(text for each in code for text in each.get("data", {}).values()))
-        return any(text.endswith("-bad") for text in texts)
 
 
 @contextlib.contextmanager
@@ -83,6 +46,24 @@ def without_pods_of_run():
         mock.patch.object(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None),
     ):
         yield
+
+
+def without_git():
+    """No checkout of a history is a repository. Asking git for that would be a twentieth of the work."""
+    return mock.patch("cli.compose.observe.checkout._git", lambda *_: None)
+
+
+def _admit_job(job, old):
+    """Give a Job its selector, and refuse a change of its pods, as the API server does.
+
+    That would select by the Job's uid. The name does too, because a Job's pods go before its successor comes.
+    """
+    name, template = job["metadata"]["name"], job["spec"]["template"]
+    job["spec"]["selector"] = {"matchLabels": {"job-name": name}}
+    template["metadata"]["labels"]["job-name"] = name
+    apply_defaults(JOBS, job)
+    if old is not None and old["spec"]["template"] != template:
+        raise invalid("Job", "batch", name, [Cause(field="spec.template", message="field is immutable")])
 
 
 class ManagingConnection(Connection):
@@ -111,6 +92,8 @@ class ManagingConnection(Connection):
         return await self._store.update(resource, name, new, namespace)
 
     async def _create_or_apply(self, resource, namespace, name, document, query):
+        if resource is JOBS:
+            _admit_job(document, self._store.read(resource, name, namespace) if name else None)
         if resource.plural not in _MANAGED or not name:
             return await super()._create_or_apply(resource, namespace, name, document, query)
         if not self._store.has(resources.NAMESPACES, namespace):

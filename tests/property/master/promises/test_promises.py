@@ -7,18 +7,19 @@ import pytest
 from tests.property.master.promises.simulation import play
 from tests.seeds import tiered
 
-BATCH = 12
+_BATCHES = [range(8), *(range(first, first + 24) for first in range(8, 128, 24))]
 
 
-@pytest.mark.parametrize("first", tiered(range(0, 12 * BATCH, BATCH)))
-def test_no_history_breaks_a_promise(first):
+@pytest.mark.parametrize("seeds", tiered(_BATCHES), ids=str)
+def test_no_history_breaks_a_promise(seeds):
     done = Counter[str]()
-    for seed in range(first, first + BATCH):
+    for seed in seeds:
         judge, story = play(seed)
         assert not judge.violations, f"seed {seed}: {judge.violations[0]}\n{story}"
         done.update(judge.done)
     # A product that refused everything would keep every promise.
-    assert all(done[operation] for operation in ("a release", "an edit", "run", "a rollback", "a restore"))
+    wanted = ("a release", "an edit", "run", "a rollback", "a rollback to known rows", "a restore", "restart", "scale")
+    assert [operation for operation in wanted if not done[operation]] == []
 
 
 @pytest.mark.parametrize(
@@ -31,5 +32,5 @@ def test_no_history_breaks_a_promise(first):
     ],
 )
 def test_a_rare_history_keeps_the_promises(seed):
-    judge, story = play(seed)
+    judge, story = play(seed, has_team=False)
     assert not judge.violations, story

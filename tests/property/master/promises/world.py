@@ -11,6 +11,10 @@ from tests.property.master.promises.files import File, Names
 
 # A row is a file in the database's volume. A release that crashes leaves this file among them.
 DAMAGE = "damaged"
+# A migration leaves a file there whose name is this prefix and the number of its release.
+SCHEMA = "schema-"
+# The command for `exec` with which a container of web tells its release.
+ASK_RELEASE = """sh -c 'echo "release $RELEASE with code $(cat /app/main.py)"'"""
 # The documents of a cluster at one moment.
 State = Collection[dict[str, Any]]
 
@@ -26,6 +30,9 @@ class Outcome:
     was_killed: bool = False
     # By host, why real requests have failed meanwhile.
     failures: Mapping[str, set[str]] = field(default_factory=dict)
+    exit_code: int = 0
+    # The role and the exit code of each run that a task has had meanwhile.
+    runs: Sequence[tuple[str, int]] = ()
 
     def says(self, *words):
         return any(word in self.text for word in words)
@@ -52,7 +59,13 @@ class World(Protocol):
         """Wait for the effects of edits by hand."""
 
     async def compose(self, project: str, line: str, file: File, variables: Mapping[str, str], kill_at: int) -> Outcome:
-        """Type a verb of `kybern compose` in a checkout with this file. Unless `kill_at` is 0, kill it that far in."""
+        """Type a verb of `kybern compose` in a checkout with this file. Unless `kill_at` is 0, kill it that far in.
+
+        As in a script, a verb after `&&` follows at once if the first has succeeded.
+        """
+
+    async def deploys(self, project: str) -> list[int]:
+        """The numbers that `kybern compose history` lists."""
 
     async def back_up_project(self, namespace: str) -> None:
         """Back up a namespace's objects and rows."""
@@ -68,6 +81,9 @@ class World(Protocol):
 
     def rows(self, namespace: str) -> set[str] | None:
         """The files in the volume of a namespace's database, if that runs."""
+
+    def files(self, namespace: str, claim: str) -> set[str]:
+        """The files in a claim, of which one that does not exist has none."""
 
     async def disagreements(self, namespace: str) -> list[str]:
         """Put the checker's questions with real packets, and return the answers that it would not have given."""

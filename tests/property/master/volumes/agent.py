@@ -199,9 +199,13 @@ class Agent(Around):
         uses = sorted((use.claim_uid, Path(use.path)) for use in self._uses() if use.pod == pod.uid)
         mounts = [Mount(databases[path.name.split("_")[2]], claim_uid, path) for claim_uid, path in uses]
         self._machine.containers[pod.uid] = container = Container(
-            str(pod.key), mounts, epoch, pod.spec.containers[0].image
+            str(pod.key), self._open(pod, mounts), epoch, pod.spec.containers[0].image
         )
         self._rig.commit(self._machine, container)
+
+    def _open(self, _pod, mounts):
+        """Return the mounts to which a new container commits rows."""
+        return mounts
 
     def _evict_writers(self, culprit):
         async def evict(pod):

@@ -24,6 +24,8 @@ from master.controllers.storage.protection import ClaimProtectionController, Vol
 from master.controllers.storage.replicated.controller import ReplicatedVolumeController
 from master.controllers.workloads.daemonsets import DaemonSetController
 from master.controllers.workloads.deployments.controller import DeploymentController
+from master.controllers.workloads.finished_workloads import FinishedWorkloadController
+from master.controllers.workloads.jobs.controller import JobController
 from master.controllers.workloads.pod_gc import PodGarbageCollector
 from master.controllers.workloads.replicasets import ReplicaSetController
 from master.controllers.workloads.statefulsets import StatefulSetController
@@ -71,6 +73,7 @@ class Traits:
     claims_are_tight: bool = False
     has_daemon_sets: bool = False
     has_deployments: bool = False
+    has_tasks: bool = False
     agent: type[Agent] = Agent
     is_busy: bool = False
     upload_time: float = COPY_TIME
@@ -129,6 +132,8 @@ class DiskRig(Rig):
             controllers.append(DaemonSetController(context))
         if self.traits.has_deployments:
             controllers += [DeploymentController(context), ReplicaSetController(context)]
+        if self.traits.has_tasks:
+            controllers += [JobController(context), FinishedWorkloadController(context)]
         if self.traits.has_replicas:
             controllers.append(ReplicatedVolumeController(context))
         if self.traits.nodes_leave:

@@ -100,7 +100,7 @@ def _folder(tmp_path, monkeypatch):
 
 
 @cache
-def _parser():
+def compose_parser():
     """Building it for each typed command would be a quarter of these tests' work."""
     return get_command(tree.application("compose"))
 
@@ -130,7 +130,10 @@ class Owner:
             # `run` expects its pod's name and exit code.
             return "", 0
 
-        with mock.patch.object(Selection, "act", act), mock.patch.object(main, "application", lambda *_: _parser()):
+        with (
+            mock.patch.object(Selection, "act", act),
+            mock.patch.object(main, "application", lambda *_: compose_parser()),
+        ):
             assert main.run(["compose", "-p", self.project, *line.split()]) == 0
         self.rig.history.tell(f"$ {line}")
         return self.work(works[-1], connection or Connection(self.rig))

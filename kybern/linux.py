@@ -21,6 +21,8 @@ from pathlib import Path
 from typing import BinaryIO
 
 # These are the same on x86-64 and arm64.
+_AT_FDCWD = -100
+_RENAME_EXCHANGE = 2
 O_PATH = 0o10000000
 O_TMPFILE = 0o20000000 | os.O_DIRECTORY
 F_SETPIPE_SZ = 1031
@@ -102,6 +104,13 @@ def sync_file_system(descriptor: int) -> None:
         OSError: when a write has failed.
     """
     if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def exchange(one: Path, other: Path) -> None:
+    """Let two paths of one file system change places, atomically. Raises OSError."""
+    rename = ctypes.CDLL(None, use_errno=True).renameat2
+    if rename(_AT_FDCWD, bytes(one), _AT_FDCWD, bytes(other), _RENAME_EXCHANGE) != 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 

@@ -25,6 +25,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
 from kybern.api.printers.pods import summarize
 from kybern.api.records.compose import finished_pods
+from kybern.api.records.compose.restart_requests import RESTARTED
 from kybern.api.resources import Resource
 from kybern.api.types import ContainerStatus, Pod
 from kybern.api.types.base import Condition, Object, ObjectMeta, OwnerReference, View, decode
@@ -162,6 +163,8 @@ def _recovery_time(status: ContainerStatus) -> timedelta | None:
     """Return how long a container must run to count as recovered, or None if it is not in a crash loop."""
     last = status.last_state.terminated
     if status.restart_count < 2 or last is None or last.started_at is None or last.finished_at is None:
+        return None
+    if last.reason == RESTARTED:
         return None
     lasted = last.finished_at - last.started_at
     done = status.state.terminated is not None and status.state.terminated.exit_code == 0

@@ -288,7 +288,7 @@ class RuntimeVersion:
     recursive_read_only: bool = False
     # The control group above those of new containers, as a path or a slice; empty without one, and before `prepare`.
     cgroup_parent: str = ""
-    # Whether `ImageReader` and `ProcessLimits` work. They need more than the CRI, so CRI-O lacks them.
+    # Whether `ImageReader`, `DockerLike` and `ProcessLimits` work. They need more than the CRI, so CRI-O lacks them.
     reads_images: bool = True
 
 
@@ -298,6 +298,16 @@ class ExecResult:
 
     exit_code: int
     output: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class ProcessOptions:
+    """How a command differs from its container's main process. What is empty stays as it is there."""
+
+    # The ids of its user and its group.
+    user: tuple[int, int] | None = None
+    env: Mapping[str, str] = field(default_factory=dict)
+    working_dir: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -416,6 +426,19 @@ class ImageReader(Protocol):
 
     def image_files(self, image_id: str, scratch: Path) -> AbstractAsyncContextManager[ImageFiles]:
         """Open an image's files. `scratch` is an empty directory, which the caller removes afterwards."""
+        ...
+
+
+@runtime_checkable
+class DockerLike(Protocol):
+    """What containers need beyond the CRI to restart and run hooks as in Docker. Methods raise ContainerRuntimeError."""
+
+    async def upper_folder(self, container_id: str) -> Path | None:
+        """The upper folder of a container's overlay mount. None if the container is gone, or has no such mount."""
+        ...
+
+    async def exec_as(self, container_id: str, command: Sequence[str], options: ProcessOptions) -> ExecResult:
+        """Run a command to its end. If the caller cancels that, the command lasts until its container ends."""
         ...
 
 

@@ -13,6 +13,7 @@ import msgspec
 from kybern.api import resources, selectors
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.records.compose import finished_pods
+from kybern.api.records.compose.restart_requests import RESTARTED
 from kybern.api.types import Deployment, Pod
 from kybern.api.types.pods import StateTerminated
 from kybern.api.types.workloads import StatefulSet
@@ -57,7 +58,7 @@ def plan(workload: Deployment | StatefulSet, pods: Sequence[Pod]) -> dict[str, A
 
 
 def _highest_code(ends: Iterable[StateTerminated]) -> int:
-    return max((abs(each.exit_code) for each in ends), default=0)
+    return max((abs(each.exit_code) for each in ends if each.reason != RESTARTED), default=0)
 
 
 class FinishedWorkloadController(Controller):

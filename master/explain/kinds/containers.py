@@ -9,6 +9,7 @@ from kybern import reasons
 from kybern.api import quantity
 from kybern.api.records.backups import drills
 from kybern.api.records.compose import finished_pods, like_docker
+from kybern.api.records.compose.restart_requests import RESTARTED
 from kybern.api.resources import NODES
 from kybern.api.types import Container, ContainerStatus, Event, Node, Pod
 from kybern.api.types.pods import Probe, StateTerminated
@@ -86,6 +87,8 @@ def _ran_long(ended: StateTerminated) -> bool:
 
 def _counts(world: ClusterState, pod: Pod, status: ContainerStatus, ended: StateTerminated) -> bool:
     """Whether a termination is a problem, as opposed to expected or long past."""
+    if ended.reason == RESTARTED:
+        return False
     if status.state.terminated is not None:
         is_final = finished_pods.is_final(pod.metadata.annotations, ended.exit_code, status.restart_count)
         may_finish = pod.finished or is_final

@@ -128,6 +128,16 @@ class Preparer:
         spec = self._pod().spec
         return self._reader() is not None and not spec.init_containers and all(c.name in names for c in spec.containers)
 
+    def hooks(self, name: str, *, is_start: bool) -> Sequence[docker_extras.Hook]:
+        """The commands that follow a container's hook `postStart`, or else `preStop`."""
+        try:
+            applies = name in self._request().containers and self._reader() is not None
+            extras = self._extras() if applies else docker_extras.Extras()
+        except ConfigError:
+            # The start of the container reports this.
+            return ()
+        return (extras.post_start if is_start else extras.pre_stop).get(name, ())
+
     async def report_image(self, spec: ContainerSpec, image: Image) -> None:
         """End the start of a container that only asks for the facts about its image.
 

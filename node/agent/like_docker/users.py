@@ -35,6 +35,23 @@ def resolve(request: ContainerRequest, passwd: str, group_file: str) -> Ids:
     return Ids(user, group, tuple(_ids_of(name, group_file, "/etc/group", count=1)[0] for name in request.groups))
 
 
+def of_text(text: str, passwd: str, group_file: str) -> tuple[int, int]:
+    """The ids for `USER` or `USER:GROUP`. As in Docker, a number that /etc/passwd lacks gets the group 0.
+
+    Raises:
+        ConfigError: when the files lack a name.
+    """
+    user, _, group = text.partition(":")
+    if is_id(user):
+        entries = (line.split(":") for line in passwd.splitlines())
+        uid, gid = int(user), next((int(e[3]) for e in entries if e[2:3] == [user] and e[3:] and is_id(e[3])), 0)
+    else:
+        uid, gid = _ids_of(user, passwd, "/etc/passwd", count=2)
+    if group:
+        [gid] = [int(group)] if is_id(group) else _ids_of(group, group_file, "/etc/group", count=1)
+    return uid, gid
+
+
 def _ids_of(name: str, text: str, file: str, *, count: int) -> list[int]:
     _, found, rest = f"\n{text}".partition(f"\n{name}:")
     if not found:

@@ -22,6 +22,7 @@ from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod
 from kybern.api.types.pods import EphemeralContainer, LifecycleHandler
 from kybern.client.events import NORMAL, WARNING
+from kybern.reasons import UNLIKE_DOCKER
 from node.agent.containers import dns, docker_defaults, files, omissions, user_namespaces
 from node.agent.containers.config import RunContainerOptions, container_config, sandbox_config
 from node.agent.containers.env import service_variables
@@ -30,12 +31,15 @@ from node.agent.containers.runtime_classes import handler_of
 from node.agent.containers.security_context import check_apparmor, security_of
 from node.agent.context import NodeContext
 from node.agent.images.manager import MISSING_PULL_SECRET
+from node.agent.like_docker import hooks, own_files
 from node.agent.like_docker.preparation import Preparer
 from node.agent.nodestatus.machine_info import apparmor
 from node.agent.pod import draining
+from node.agent.prober.prober import HOOK_TIMEOUT
 from node.agent.prober.worker import ProbeResult
 from node.agent.state.failures import ActionError, truncate_message
 from node.agent.state.model import (
+    COMMANDED_LABEL,
     IMAGE_REF_LABEL,
     MAX_GRACE_SECONDS,
     ROUND_LABEL,
@@ -56,13 +60,23 @@ from node.agent.state.model import (
     StopContainer,
     StopSandbox,
     TearDown,
+    commanded_attempt,
     is_live,
     newest,
 )
+from node.agent.state.restarts import has_changed
 from node.agent.staticpods.file_source import is_static
 from node.agent.status.images import digests_of, repository_digest
 from node.images.names import id_if_renamed
-from node.runtime.interface import Container, ContainerConfig, ContainerRuntimeError, Image, LogOptions, Sandbox
+from node.runtime.interface import (
+    Container,
+    ContainerConfig,
+    ContainerRuntimeError,
+    ContainerState,
+    Image,
+    LogOptions,
+    Sandbox,
+)
 from node.runtime.process_bounds import with_bound
 from node.volumes import drill
 from node.volumes.interface import VolumeError, fault_behind
@@ -94,7 +108,7 @@ class ActionExecutor:
         self._disk_lock = asyncio.Lock()
         # Keeps a pod with many containers from filling the node's queue of starts.
         self._start_limit = asyncio.Semaphore(_PARALLEL_STARTS)
-        # By container id, why it was stopped for a restart: `STOPPED_FOR_CHANGE` or `STOPPED_FOR_FAILURE`.
+        # By container id, why it was stopped for a restart: the value for `STOPPED_LABEL`.
         self.stopped: dict[str, str] = {}
         self.post_start_pending: set[str] = set()
         # By container id, when its grace period ends.
@@ -151,6 +165,7 @@ class ActionExecutor:
                 await self._remove_sandbox(action)
             case RemoveContainer():
                 await self._keep_logs([action.container])
+                await self._give_files_back(action.container)
                 await self._node.runtime.remove_container(action.container.id)
                 await self._forget(action.container.id)
             case TearDown():
@@ -254,7 +269,7 @@ class ActionExecutor:
         node, pod, spec = self._node, self._pod(), action.spec
         async with AsyncExitStack() as stack:
             with self._cancellable(action.key):
-                image = await self._image_for(spec)
+                image = await self._image_of_last_attempt(spec, await self._image_for(spec))
                 await self._like_docker.wait_for_others(spec)
                 await self._refresh_for_start()
                 await stack.enter_async_context(self._start_limit)
@@ -264,8 +279,28 @@ class ActionExecutor:
                 except ActionError as error:
                     self.report("Failed", f"Error: {error}", warning=True, container=spec.name)
                     raise
-            container_id = await self._create_and_start(action, image, env, address)
-        await self._post_start(action.key, container_id, spec, address)
+            container = await self._create_and_start(action, image, env, address)
+        await self._post_start(action.key, container, spec, address)
+
+    def _attempts(self, name: str) -> list[Container]:
+        """The attempts of a container that may pass their files on."""
+        if not own_files.applies(self._node, self._pod(), name):
+            return []
+        return [c for c in self._node.pleg.seen(self._pod().uid).containers if c.name == name and not is_live(c)]
+
+    async def _image_of_last_attempt(self, spec: ContainerSpec, named: Image) -> Image:
+        """A container's files lie on top of its image, so it keeps that even if the tag has moved, as in Docker."""
+        last = newest(self._attempts(spec.name))
+        if last is None or last.image_id == named.id or has_changed(spec, last):
+            return named
+        return await self._node.runtime.image(last.image_id) or named
+
+    async def _give_files_back(self, container: Container) -> None:
+        """A container that could not be started is replaced, and may have the files of the attempt before it."""
+        if container.state is ContainerState.CREATED and (label := container.labels.get(own_files.LABEL)):
+            earlier = (c for c in self._attempts(container.name) if c.attempt < container.attempt)
+            if (before := newest(earlier)) is not None:
+                await own_files.bring(self._node, label, [container], before.id)
 
     async def _refresh_for_start(self) -> None:
         """A container that restarts to read its new configuration must find it."""
@@ -288,7 +323,7 @@ class ActionExecutor:
 
     async def _create_and_start(
         self, action: StartContainer, image: Image, env: Sequence[tuple[str, str]], address: str
-    ) -> str:
+    ) -> Container:
         node, spec = self._node, action.spec
         try:
             # Before taking one of the node's turns: a volume may hang.
@@ -300,7 +335,8 @@ class ActionExecutor:
                 with self._report_if_slow(spec):
                     container_id = await node.runtime.create_container(action.sandbox, config)
                     self.report("Created", f"Container created: {spec.name}", container=spec.name)
-                    await self._start_created(container_id, spec)
+                    container = _created(container_id, action.sandbox, config, image, node.clock.now())
+                    await self._start_created(container, spec)
         except ActionError as error:
             self.report("Failed", f"Error: {error}", warning=True, container=spec.name)
             raise
@@ -309,7 +345,7 @@ class ActionExecutor:
             if not failure.unavailable and failure.reason != "RunContainerError":
                 self.report("Failed", f"Error: {failure}", warning=True, container=spec.name)
             raise
-        return container_id
+        return container
 
     async def _check_sandbox(self, sandbox: Sandbox, config: ContainerConfig) -> None:
         """Have the sandbox replaced if a container with no-new-privileges would restart under an unfit runtime.
@@ -354,6 +390,9 @@ class ActionExecutor:
             )
             check_apparmor(options.security, enabled=apparmor())
             omitted = {**omissions.of_start(env, options.security), **prepared.omitted}
+            attempts = [c for c in self._attempts(spec.name) if c.image_id == image.id]
+            if not (inode := await own_files.locate(node, attempts)) and attempts:
+                omitted[UNLIKE_DOCKER] = "; ".join(filter(None, (omitted.get(UNLIKE_DOCKER), own_files.LOST)))
             for reason, text in omitted.items():
                 self.report(reason, text, warning=True, container=spec.name)
             config = await node.blocking(
@@ -367,8 +406,11 @@ class ActionExecutor:
             **omissions.labels_of(omitted),
             IMAGE_REF_LABEL: repository_digest(spec.image, digests_of(spec.image, image)),
             ROUND_LABEL: str(action.round),
+            COMMANDED_LABEL: str(action.commanded),
+            own_files.LABEL: inode,
         }
-        return replace(config, image_id=id_if_renamed(image), target=self._target(spec), labels=labels)
+        image_id = image.id if attempts else id_if_renamed(image)
+        return replace(config, image_id=image_id, target=self._target(spec), labels=labels)
 
     async def _set_up_volumes(self) -> None:
         self.torn_down = False
@@ -388,11 +430,18 @@ class ActionExecutor:
         if self.volumes is not None:
             self.volumes |= paths
 
-    async def _start_created(self, container_id: str, spec: ContainerSpec) -> None:
-        if spec.lifecycle is not None and spec.lifecycle.post_start is not None:
-            await self._set_post_start_pending(container_id, pending=True)
+    async def _start_created(self, container: Container, spec: ContainerSpec) -> None:
+        earlier = [c for c in self._attempts(spec.name) if c.attempt < container.attempt]
+        label = container.labels.get(own_files.LABEL, "") if earlier else ""
+        has_files = await own_files.bring(self._node, label, earlier, container.id)
+        # Compose runs the hook when it starts a container, and knows nothing of a restart after a crash.
+        is_automatic = container.attempt > commanded_attempt(container)
+        last = newest(earlier)
+        has_run = has_files and is_automatic and last is not None and last.id not in self.post_start_pending
+        if spec.lifecycle is not None and spec.lifecycle.post_start is not None and not has_run:
+            await self._set_post_start_pending(container.id, pending=True)
         try:
-            await self._node.runtime.start_container(container_id)
+            await self._node.runtime.start_container(container.id)
         except ContainerRuntimeError as failure:
             if not failure.unavailable:
                 self.report("Failed", f"Error: {failure}", warning=True, container=spec.name)
@@ -405,24 +454,38 @@ class ActionExecutor:
             async with self._disk_lock:
                 await self._verify_volumes()
             async with self._start_limit, self._node.starts.slot():
-                await self._start_created(action.container.id, action.spec)
+                await self._start_created(action.container, action.spec)
         runtime_pod = self._node.pleg.seen(self._pod().uid)
         sandbox = next((s for s in runtime_pod.sandboxes if s.id == action.container.sandbox_id), None)
         address = self._address(sandbox) if sandbox is not None else ""
-        await self._post_start(action.key, action.container.id, action.spec, address)
+        await self._post_start(action.key, action.container, action.spec, address)
 
-    async def _post_start(self, key: str, container_id: str, spec: ContainerSpec, address: str) -> None:
+    async def _post_start(self, key: str, container: Container, spec: ContainerSpec, address: str) -> None:
         hook = spec.lifecycle.post_start if spec.lifecycle is not None else None
-        if hook is None:
+        if hook is None or container.id not in self.post_start_pending:
             return
         with self._cancellable(key):
-            result = await self._node.hooks.hook(hook, spec, container_id, address)
+            result = await self._node.hooks.hook(hook, spec, container.id, address)
+            if result.ok:
+                result = await self._run_further_hooks(spec, container, HOOK_TIMEOUT, is_start=True)
         if result.ok:
-            await self._set_post_start_pending(container_id, pending=False)
+            await self._set_post_start_pending(container.id, pending=False)
             return
         self.report("FailedPostStartHook", f"PostStartHook failed: {result.message}", warning=True, container=spec.name)
         # The next decision stops it.
-        await self._record_stop_reason(container_id, STOPPED_FOR_FAILURE)
+        await self._record_stop_reason(container.id, STOPPED_FOR_FAILURE)
+
+    async def _run_further_hooks(
+        self, spec: ContainerSpec, container: Container, seconds: float, *, is_start: bool
+    ) -> ProbeResult:
+        node, pod = self._node, self._pod()
+
+        async def variables() -> dict[str, str]:
+            address = node.host.address if pod.spec.host_network else node.pleg.address(container.sandbox_id)
+            return dict(await node.environment.build(pod, spec, self._services(pod), address, self.volumes))
+
+        commands = self._like_docker.hooks(spec.name, is_start=is_start)
+        return await hooks.run(node, pod, spec, container, commands, variables, seconds)
 
     async def _record_stop_reason(self, container_id: str, why: str) -> None:
         """Before it is stopped: its end must not be seen without the reason."""
@@ -465,6 +528,9 @@ class ActionExecutor:
             self._pre_stop_done.add(container.id)
             started_at = self._node.clock.monotonic()
             result = await self._run_pre_stop_hook(hook, spec, container, grace)
+            if result.ok:
+                left = grace - (self._node.clock.monotonic() - started_at)
+                result = await self._run_further_hooks(spec, container, left, is_start=False)
             if not result.ok:
                 text = f"PreStopHook failed: {result.message}"
                 self.report("FailedPreStopHook", text, warning=True, container=container.name)
@@ -595,3 +661,9 @@ class ActionExecutor:
             yield
         finally:
             self.interruptible.discard(key)
+
+
+def _created(container_id: str, sandbox: Sandbox, config: ContainerConfig, image: Image, now: datetime) -> Container:
+    """A container that has just been created, as the next read of the runtime would show it."""
+    where = container_id, sandbox.id, sandbox.pod, config.name, config.attempt
+    return Container(*where, ContainerState.CREATED, config.image, image.id, now, labels=config.labels)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
+from kybern.api.records.compose import restart_requests
 from kybern.api.types import Container as ContainerSpec
 from node.agent.state.finishing import confirmed_at, stays_ended
 from node.agent.state.model import (
@@ -18,6 +19,7 @@ from node.agent.state.model import (
     STOPPED_FOR_CHANGE,
     STOPPED_FOR_FAILURE,
     STOPPED_LABEL,
+    STOPPED_ON_REQUEST,
     VOLUMES,
     Action,
     AttachNetwork,
@@ -35,6 +37,7 @@ from node.agent.state.model import (
     StopContainer,
     StopSandbox,
     TearDown,
+    commanded_attempt,
     container_key,
     failure_key,
     is_live,
@@ -372,7 +375,9 @@ def _restart_action(facts: PodFacts, spec: ContainerSpec, container: Container) 
         text = f"Container {spec.name} failed {probe.failed}, will be restarted"
         return StopContainer(container, spec, grace, text, STOPPED_FOR_FAILURE)
     if why := container.labels.get(STOPPED_LABEL):
-        # Its hook has failed, or an earlier agent began to stop it.
+        # Its hook has failed, its restart is asked for, or an earlier agent began to stop it.
+        if why == STOPPED_ON_REQUEST and (shorter := restart_requests.of_pod(facts.pod).grace_seconds) is not None:
+            grace = min(grace, float(shorter))
         hook_failed = container.id in facts.post_start_pending and why == STOPPED_FOR_FAILURE
         text = "FailedPostStartHook" if hook_failed else f"Container {spec.name} will be restarted"
         return StopContainer(container, spec, grace, text, why)
@@ -385,7 +390,9 @@ def _start(facts: PodFacts, sandbox: Sandbox, spec: ContainerSpec) -> StartConta
     if latest is not None:
         # A new sandbox resets the back-off: losing the old one was not the container's fault.
         wait = next_backoff(latest) if latest.sandbox_id == sandbox.id else 0.0
-        return StartContainer(sandbox, spec, latest.attempt + 1, wait, current_round(facts))
+        is_requested = latest.labels.get(STOPPED_LABEL) == STOPPED_ON_REQUEST
+        commanded = latest.attempt + 1 if is_requested else commanded_attempt(latest)
+        return StartContainer(sandbox, spec, latest.attempt + 1, wait, current_round(facts), commanded)
     return StartContainer(sandbox, spec, 0, 0.0, current_round(facts))
 
 

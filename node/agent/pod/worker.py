@@ -23,6 +23,7 @@ from kybern.clock import seconds_until
 from node.agent.admission import forbidden_sysctl
 from node.agent.containers.files import MAX_POD_MESSAGES
 from node.agent.context import NodeContext
+from node.agent.like_docker.restart_requests import RestartRequests
 from node.agent.pod.executor import ActionExecutor
 from node.agent.pod.state_machine import decide
 from node.agent.prober.worker import ProbeManager
@@ -48,7 +49,7 @@ from node.agent.state.model import (
     failure_key,
     spec_of,
 )
-from node.agent.state.restarts import with_exit_reasons, with_stop_reasons
+from node.agent.state.restarts import with_exit_reasons, with_requests, with_stop_reasons
 from node.agent.staticpods.file_source import is_static
 from node.agent.status.events import newly_resized, newly_waiting, reported_resize
 from node.agent.status.pod import KUBELET_CONDITIONS
@@ -99,6 +100,7 @@ class PodWorker:
         self._refresh_was_seen = False
         self._refreshed_for: tuple[Any, ...] = ()
         self._executor = ActionExecutor(node, lambda: resize.with_resources(self._pod, self._held))
+        self._requests = RestartRequests(node, self._executor.report)
         self._probes = ProbeManager(node.prober, node.pauses, node.clock, self.wake, self._probe_failed)
         # Whether the pod has finished and nothing is left to stop or remove.
         self.cleaned_up = False
@@ -209,6 +211,7 @@ class PodWorker:
     async def _step(self, group: asyncio.TaskGroup) -> float | None:
         self._woken.clear()
         await self._read_messages()
+        await self._requests.read(self._pod)
         facts = self._facts()
         if self._probes.sync(facts):
             facts = self._facts()
@@ -272,13 +275,12 @@ class PodWorker:
     def _facts(self) -> PodFacts:
         runtime_pod = self._node.pleg.seen(self._pod.uid)
         pod = self._view()
+        containers = with_stop_reasons(runtime_pod.containers, self._executor.stopped)
         facts = PodFacts(
             pod=pod,
             now=self._node.clock.now(),
             sandboxes=runtime_pod.sandboxes,
-            containers=with_exit_reasons(
-                with_stop_reasons(runtime_pod.containers, self._executor.stopped), self._executor.kill_times
-            ),
+            containers=with_exit_reasons(with_requests(containers, self._requests.accepted), self._executor.kill_times),
             host_ip=self._node.host.address,
             runtime_name=self._node.runtime_version.name,
             recursive_read_only=self._node.runtime_version.recursive_read_only,

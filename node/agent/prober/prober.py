@@ -38,7 +38,7 @@ from node.volumes.interface import Sources
 _MAX_OUTPUT = 1024
 _MAX_REVEALED = 1000
 # A postStart hook has no timeout of its own.
-_HOOK_TIMEOUT = 3600.0
+HOOK_TIMEOUT = 3600.0
 # An empty host would mean the node's own loopback.
 _NO_ADDRESS = ProbeResult(False, "the pod has no address")
 
@@ -131,7 +131,7 @@ class NetworkProber(Prober):
         spec: ContainerSpec,
         container_id: str,
         address: str,
-        seconds: float = _HOOK_TIMEOUT,
+        seconds: float = HOOK_TIMEOUT,
     ) -> ProbeResult:
         """Run a lifecycle hook with a timeout. Never raises."""
         try:

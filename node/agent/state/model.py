@@ -19,10 +19,14 @@ HASH_LABEL = "kybern.io/hash"
 BACKOFF_LABEL = "kybern.io/backoff"
 # How often all containers of the pod had been restarted together (`RestartAllContainers`) when this one was made.
 ROUND_LABEL = "kybern.io/round"
+# The last attempt that a command has started: 0, or one that `kybern compose restart` has asked for.
+COMMANDED_LABEL = "kybern.io/commanded"
 # Added to what is seen of a container that the agent itself has stopped so that it starts again: why it did.
 STOPPED_LABEL = "kybern.io/stopped"
 # The pod wants another one: it starts whatever the restart policy says.
 STOPPED_FOR_CHANGE = "changed"
+# Likewise, because `kybern compose restart` has asked for it.
+STOPPED_ON_REQUEST = "requested"
 # Something was wrong with it or around it: it did not succeed, whatever its exit code.
 STOPPED_FOR_FAILURE = "trouble"
 
@@ -232,6 +236,8 @@ class StartContainer:
     backoff: float
     # For ROUND_LABEL.
     round: int = 0
+    # For COMMANDED_LABEL.
+    commanded: int = 0
 
     @property
     def key(self) -> str:
@@ -285,7 +291,7 @@ class StopContainer:
     spec: ContainerSpec | None
     grace_seconds: float
     message: str
-    # `STOPPED_FOR_CHANGE` or `STOPPED_FOR_FAILURE` if it will be restarted; empty otherwise.
+    # The value for STOPPED_LABEL if it will be restarted; empty otherwise.
     again: str = ""
 
     @property
@@ -428,6 +434,17 @@ def round_of(container: Container) -> int | None:
     """What its ROUND_LABEL says."""
     text = container.labels.get(ROUND_LABEL, "")
     return int(text) if text.isdecimal() else None
+
+
+def commanded_attempt(container: Container) -> int:
+    """What its COMMANDED_LABEL says."""
+    text = container.labels.get(COMMANDED_LABEL, "")
+    return int(text) if text.isdecimal() and len(text) < 10 else 0
+
+
+def is_wanted_again(container: Container) -> bool:
+    """Whether its next attempt starts at once, whatever the restart policy says."""
+    return container.labels.get(STOPPED_LABEL) in (STOPPED_FOR_CHANGE, STOPPED_ON_REQUEST)
 
 
 def newest(containers: Any) -> Container | None:

@@ -7,20 +7,22 @@ reset it. Each attempt carries its back-off in a label, so it survives a restart
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+from kybern.api.records.compose.restart_requests import RESTARTED
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types.pods import RestartRule
 from kybern.backoff import delay
 from node.agent.state.model import (
     BACKOFF_LABEL,
     HASH_LABEL,
-    STOPPED_FOR_CHANGE,
     STOPPED_LABEL,
+    STOPPED_ON_REQUEST,
     PodFacts,
     is_sidecar,
+    is_wanted_again,
     round_of,
     spec_of,
 )
@@ -46,6 +48,20 @@ def with_stop_reasons(containers: Iterable[Container], stopped: Mapping[str, str
         else c
         for c in containers
     )
+
+
+def with_requests(containers: Iterable[Container], named: Collection[str]) -> Iterator[Container]:
+    """The result of `with_stop_reasons`, in which the containers with the `named` ids count as stopped on request.
+
+    One that had ended before keeps the reason of its end.
+    """
+    for container in containers:
+        if container.labels.get(STOPPED_LABEL) == STOPPED_ON_REQUEST and container.state is ContainerState.EXITED:
+            yield replace(container, reason=RESTARTED)
+        elif container.id in named:
+            yield replace(container, labels={**container.labels, STOPPED_LABEL: STOPPED_ON_REQUEST})
+        else:
+            yield container
 
 
 def with_exit_reasons(containers: Iterable[Container], kill_times: Mapping[str, datetime]) -> tuple[Container, ...]:
@@ -76,7 +92,7 @@ def should_restart(spec: ContainerSpec, ended: Container, policy: str, *, init: 
     """Whether an exited container should restart; its own policy and rules override the pod's."""
     if init and is_sidecar(spec):
         return True
-    if ended.labels.get(STOPPED_LABEL) == STOPPED_FOR_CHANGE:
+    if is_wanted_again(ended):
         return True
     failed = not succeeded(ended)
     if init and not failed:
@@ -111,11 +127,7 @@ def current_round(facts: PodFacts) -> int:
 
 def _restarts_all(spec: ContainerSpec | None, ended: Container) -> bool:
     # What was killed for such a restart does not cause another one.
-    if (
-        spec is None
-        or ended.state is not ContainerState.EXITED
-        or ended.labels.get(STOPPED_LABEL) == STOPPED_FOR_CHANGE
-    ):
+    if spec is None or ended.state is not ContainerState.EXITED or is_wanted_again(ended):
         return False
     first = next((rule for rule in spec.restart_policy_rules if _applies(rule, ended.exit_code)), None)
     return first is not None and first.action == "RestartAllContainers"
@@ -128,7 +140,7 @@ def _applies(rule: RestartRule, code: int | None) -> bool:
 
 def backoff_after(ended: Container) -> float:
     """Seconds between the end of this attempt and the next one."""
-    if ended.labels.get(STOPPED_LABEL) == STOPPED_FOR_CHANGE:
+    if is_wanted_again(ended):
         return 0.0
     if (
         ended.started_at

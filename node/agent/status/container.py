@@ -13,13 +13,14 @@ from node.agent.state.finishing import stays_ended
 from node.agent.state.model import (
     IMAGE_REF_LABEL,
     SANDBOX,
-    STOPPED_FOR_CHANGE,
     STOPPED_LABEL,
+    STOPPED_ON_REQUEST,
     VOLUMES,
     ActionFailure,
     PodFacts,
     container_key,
     is_sidecar,
+    is_wanted_again,
 )
 from node.agent.state.progress import started
 from node.agent.state.resize import actual_resources, allocated
@@ -97,7 +98,8 @@ def _ready(facts: PodFacts, spec: ContainerSpec, latest: Container | None, *, in
         return False
     if init and not is_sidecar(spec):
         return latest.state is ContainerState.EXITED and succeeded(latest)
-    if not started(facts, latest):
+    # It gets no more requests from the moment that its restart is asked for, as a pod that is deleted.
+    if not started(facts, latest) or latest.labels.get(STOPPED_LABEL) == STOPPED_ON_REQUEST:
         return False
     probe = facts.probes.get(spec.name)
     return probe is None or probe.ready
@@ -124,8 +126,9 @@ def _state(
         if backs_off(latest, facts.now):
             return {"waiting": _crash_loop(facts, spec, latest)}
         # The API would take `terminated` for final, and refuse every later status of the pod.
-        looks_final = policy == "Never" and not init and latest.labels.get(STOPPED_LABEL) == STOPPED_FOR_CHANGE
-        if looks_final or latest in facts.forgotten or VOLUMES in facts.failures:
+        looks_final = policy == "Never" and not init and is_wanted_again(latest)
+        is_requested = latest.labels.get(STOPPED_LABEL) == STOPPED_ON_REQUEST
+        if looks_final or is_requested or latest in facts.forgotten or VOLUMES in facts.failures:
             return {"waiting": _waiting_to_start(facts, ending=ending)}
     return {"terminated": terminated(facts, latest)}
 

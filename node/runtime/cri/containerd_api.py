@@ -10,7 +10,7 @@ from typing import Any
 from kybern.pb.cri import containerd_containers_pb2 as containers_pb
 from kybern.pb.cri import containerd_tasks_pb2 as tasks_pb
 from kybern.pb.cri.containerd_content_pb2 import ReadContentRequest
-from node.runtime.interface import MAX_IMAGE_CONFIG_BYTES, ProcessLimits
+from node.runtime.interface import MAX_IMAGE_CONFIG_BYTES, ProcessLimits, ProcessOptions
 from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient
 
 NAMESPACE = (("containerd-namespace", "k8s.io"),)
@@ -51,11 +51,16 @@ async def main_process(client: CriClient, container_id: str) -> tasks_pb.Process
 
 
 async def create_process(
-    client: CriClient, container_id: str, exec_id: str, command: Sequence[str], fifos: tuple[Path, Path, Path]
+    client: CriClient,
+    container_id: str,
+    exec_id: str,
+    command: Sequence[str],
+    options: ProcessOptions,
+    fifos: tuple[Path, Path, Path],
 ) -> None:
     """Register a command without a terminal. `fifos` are for its standard input, output and error.
 
-    As in the CRI plugin, it gets all else from the main process: user, variables, capabilities and AppArmor profile.
+    As in the CRI plugin, it gets all but `options` from the main process, such as capabilities and AppArmor profile.
 
     Raises:
         ContainerRuntimeError: when containerd refuses.
@@ -64,6 +69,7 @@ async def create_process(
         get = containers_pb.GetContainerRequest(id=container_id)
         record = (await client.containers.Get(get, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)).container
         process = {**json.loads(record.spec.value)["process"], "args": list(command), "terminal": False}
+        _add_options(process, options)
         spec = tasks_pb.ProcessSpec(type_url=_PROCESS_TYPE, value=json.dumps(process).encode())
         stdin, stdout, stderr = map(str, fifos)
         request = tasks_pb.ExecProcessRequest(
@@ -102,6 +108,18 @@ async def delete_process(client: CriClient, container_id: str, exec_id: str) -> 
     request = tasks_pb.DeleteProcessRequest(container_id=container_id, exec_id=exec_id)
     with client.translate_errors():
         await client.tasks.DeleteProcess(request, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)
+
+
+def _add_options(process: dict[str, Any], options: ProcessOptions) -> None:
+    if options.user is not None:
+        # containerd lists the primary group among the further ones, and the command must not keep it.
+        own = process["user"]
+        groups = [gid for gid in own.get("additionalGids") or () if gid != own.get("gid", 0)]
+        process["user"] = {"uid": options.user[0], "gid": options.user[1], "additionalGids": [options.user[1], *groups]}
+    kept = (entry for entry in process.get("env") or () if entry.partition("=")[0] not in options.env)
+    process["env"] = [*kept, *(f"{name}={value}" for name, value in options.env.items())]
+    if options.working_dir:
+        process["cwd"] = options.working_dir
 
 
 def _add_limits(spec: dict[str, Any], limits: ProcessLimits) -> None:

@@ -21,10 +21,11 @@ from kybern.tasks import spawn, stop
 from node.runtime.cri import containerd_api
 from node.runtime.cri.fifos import InputFifo, OutputFifos
 from node.runtime.cri.streams import Pipes
-from node.runtime.interface import ContainerRuntimeError, Output, ProcessStream
+from node.runtime.interface import ContainerRuntimeError, ExecResult, Output, ProcessOptions, ProcessStream
 from node.runtime.rpc.client import CriClient, ignore_not_found
 
 _OPEN_INTERVAL = 0.005
+_MAX_OUTPUT_BYTES = 64 * 1024
 
 
 class ContainerdExecs:
@@ -34,7 +35,9 @@ class ContainerdExecs:
         self._client = client
         self._cleaning: set[asyncio.Task[None]] = set()
 
-    async def start(self, container_id: str, command: Sequence[str], pipes: Pipes | None) -> ProcessStream | None:
+    async def start(
+        self, container_id: str, command: Sequence[str], options: ProcessOptions, pipes: Pipes | None
+    ) -> ProcessStream | None:
         """The running command; None if the container's shim uses no FIFOs that the node can see.
 
         Raises:
@@ -47,13 +50,26 @@ class ContainerdExecs:
         try:
             # The shim can reach this folder, and containerd removes it with the container.
             with tempfile.TemporaryDirectory(dir=main_fifo.parent.parent, ignore_cleanup_errors=True) as folder:
-                await process.start(command, Path(folder), pipes)
+                await process.start(command, options, Path(folder), pipes)
         except BaseException as error:
             await process.close()
             if isinstance(error, OSError):
                 raise ContainerRuntimeError(f"cannot connect the command's streams: {error}") from error
             raise
         return process
+
+    async def run(self, container_id: str, command: Sequence[str], options: ProcessOptions, pipes: Pipes) -> ExecResult:
+        """See `DockerLike.exec_as`. The CRI has no options for a command."""
+        if (process := await self.start(container_id, command, options, pipes)) is None:
+            raise ContainerRuntimeError("the container's runtime runs commands only as its main process does")
+        kept = bytearray()
+        try:
+            await process.close_stdin()
+            async for output in process.output():
+                kept += output.data[: _MAX_OUTPUT_BYTES - len(kept)]
+            return ExecResult(await process.exit_code(), bytes(kept))
+        finally:
+            await process.close()
 
     def _clean_up(self, process: _Exec) -> None:
         task = spawn(process.clean_up(), name="containerd-exec", expected=(ContainerRuntimeError,))
@@ -80,7 +96,7 @@ class _Exec(ProcessStream):
         self._has_released_stdin = False
         self._is_closed = False
 
-    async def start(self, command: Sequence[str], folder: Path, pipes: Pipes | None) -> None:
+    async def start(self, command: Sequence[str], options: ProcessOptions, folder: Path, pipes: Pipes | None) -> None:
         """Start the command with FIFOs in `folder`, which is not needed afterwards."""
         fifos = stdin, stdout, stderr = folder / "stdin", folder / "stdout", folder / "stderr"
         for path in fifos:
@@ -89,7 +105,7 @@ class _Exec(ProcessStream):
         self._outputs.open(stdout, stderr)
         if pipes is not None:
             await self._resources.enter_async_context(pipes(self._outputs.is_behind))
-        await containerd_api.create_process(self._client, *self._ids, command, fifos)
+        await containerd_api.create_process(self._client, *self._ids, command, options, fifos)
         # The wait begins before the start, because `ExecPipes` deletes a command soon after its exit.
         waiting = containerd_api.wait_for_exit(self._client, *self._ids)
         self._exit = spawn(waiting, name="containerd-exit", expected=(ContainerRuntimeError,))

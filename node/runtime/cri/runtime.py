@@ -55,6 +55,7 @@ from node.runtime.interface import (
     LogOptions,
     PodIdentity,
     ProcessLimits,
+    ProcessOptions,
     ProcessStream,
     Runtime,
     RuntimeEvent,
@@ -462,6 +463,14 @@ class CriRuntime(Runtime, ImageExporter):
         async with image_mounts.mounted_image(self._store, image_id, scratch / "view"):
             yield MountedImage(scratch / "view")
 
+    async def upper_folder(self, container_id: str) -> Path | None:
+        """See `DockerLike`."""
+        return await self._store.upper_folder(container_id)
+
+    async def exec_as(self, container_id: str, command: Sequence[str], options: ProcessOptions) -> ExecResult:
+        """See `DockerLike`."""
+        return await self._execs.run(container_id, command, options, partial(self._exec_pipes.closing, container_id))
+
     @override
     async def export_image(self, reference: str, directory: Path) -> None:
         if self._name != "containerd":
@@ -501,7 +510,8 @@ class CriRuntime(Runtime, ImageExporter):
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
         closes = cri_config.CLOSES_EXEC_PIPES in (await self._running(container_id)).labels
         pipes = partial(self._exec_pipes.closing, container_id) if closes else None
-        if await self._may_cut_input(tty, stdin) and (process := await self._execs.start(container_id, command, pipes)):
+        bypasses = await self._may_cut_input(tty, stdin)
+        if bypasses and (process := await self._execs.start(container_id, command, ProcessOptions(), pipes)):
             return process
         request = pb.ExecRequest(
             container_id=container_id, cmd=command, tty=tty, stdin=stdin, stdout=True, stderr=not tty

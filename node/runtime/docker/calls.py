@@ -11,6 +11,7 @@ from docker.errors import APIError, NotFound
 from requests import Response
 
 from node.runtime import pause
+from node.runtime.interface import ProcessOptions
 
 
 def ping(client: APIClient) -> str:
@@ -147,11 +148,23 @@ def remove_image(client: APIClient, image_id: str) -> None:
             client.remove_image(name)
 
 
-def create_exec(client: APIClient, container_id: str, command: list[str], tty: bool, stdin: bool) -> str:
+def create_exec(
+    client: APIClient, container_id: str, command: list[str], tty: bool, stdin: bool, options: ProcessOptions
+) -> str:
     """Create a command in a container; returns its id."""
     # containerd sets it too, over the container's own.
-    environment = ["TERM=xterm"] if tty else None
-    return str(client.exec_create(container_id, command, stdin=stdin, tty=tty, environment=environment)["Id"])
+    environment = {**({"TERM": "xterm"} if tty else {}), **options.env}
+    user = ":".join(map(str, options.user or ()))
+    created = client.exec_create(
+        container_id,
+        command,
+        stdin=stdin,
+        tty=tty,
+        user=user,
+        environment=environment or None,
+        workdir=options.working_dir or None,
+    )
+    return str(created["Id"])
 
 
 def inspect_exec(client: APIClient, exec_id: str) -> dict[str, Any]:

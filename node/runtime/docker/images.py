@@ -17,6 +17,7 @@ from node.runtime.docker import calls, convert, groups, overlay2, pull, timeouts
 from node.runtime.docker import config as docker_config
 from node.runtime.docker.client import EngineClient, with_reason
 from node.runtime.docker.containers import Containers
+from node.runtime.docker.errors import EngineError
 from node.runtime.docker.image_files import ArchivedImage
 from node.runtime.docker.origins import Origins, uses_containerd_store
 from node.runtime.interface import (
@@ -31,6 +32,7 @@ from node.runtime.tar import unpack
 
 if TYPE_CHECKING:
     from node.runtime.rpc.client import CriClient
+    from node.runtime.rpc.image_store import ImageStore
 
 log = logging.getLogger(__name__)
 
@@ -91,12 +93,7 @@ class Images:
     async def layers(self, image_id: str) -> Sequence[Layer]:
         """See `LayerStore`."""
         info = await self._client.call(calls.info)
-        if uses_containerd_store(info) and (containerd := info.get("Containerd")):
-            from node.runtime.rpc.client import CriClient  # noqa: PLC0415 - loaded at the first use
-            from node.runtime.rpc.image_store import ImageStore  # noqa: PLC0415
-
-            self._containerd = self._containerd or CriClient(f"unix://{containerd['Address']}")
-            store = ImageStore(self._containerd, self._clock, containerd["Namespaces"]["Containers"])
+        if (store := self._containerd_store(info)) is not None:
             try:
                 return await store.layers(image_id, "")
             except ContainerRuntimeError as failure:
@@ -108,6 +105,32 @@ class Images:
             return await asyncio.to_thread(overlay2.layers, Path(info["DockerRootDir"]), image_id)
         except (OSError, ValueError, KeyError) as error:
             raise ContainerRuntimeError(f"the engine's records cannot be read: {error}") from error
+
+    async def upper_folder(self, container_id: str) -> Path | None:
+        """See `DockerLike`."""
+        if (store := self._containerd_store(await self._client.call(calls.info))) is not None:
+            try:
+                return await store.upper_folder(container_id)
+            except ContainerRuntimeError as failure:
+                log.warning("the engine's containerd does not show the files of %s: %s", container_id, failure)
+                return None
+        try:
+            driver = (await self._client.get(f"/containers/{container_id}/json")).get("GraphDriver") or {}
+        except EngineError as error:
+            if error.gone:
+                return None
+            raise
+        return Path(driver["Data"]["UpperDir"]) if driver.get("Name") == "overlay2" else None
+
+    def _containerd_store(self, info: Mapping[str, Any]) -> ImageStore | None:
+        """Where the engine keeps images and the files of containers, if it leaves that to containerd."""
+        if not uses_containerd_store(info) or not (containerd := info.get("Containerd")):
+            return None
+        from node.runtime.rpc.client import CriClient  # noqa: PLC0415 - loaded at the first use
+        from node.runtime.rpc.image_store import ImageStore  # noqa: PLC0415
+
+        self._containerd = self._containerd or CriClient(f"unix://{containerd['Address']}")
+        return ImageStore(self._containerd, self._clock, containerd["Namespaces"]["Containers"])
 
     async def restore_links(self) -> None:
         """Repair what keeps the engine from mounting layers after a power cut."""

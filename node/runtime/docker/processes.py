@@ -15,6 +15,7 @@ from node.runtime.docker.streams import Duplex, EngineProcess
 from node.runtime.interface import (
     ContainerRuntimeError,
     ExecResult,
+    ProcessOptions,
     ProcessStream,
 )
 from node.runtime.processes import kill_member
@@ -22,6 +23,7 @@ from node.runtime.processes import kill_member
 _EXEC_START_INTERVAL = 0.1
 # A command's output that is kept (probes show a line of it); the rest is read and dropped.
 _MAX_EXEC_OUTPUT_BYTES = 1024 * 1024
+_AS_MAIN = ProcessOptions()
 
 
 class Processes:
@@ -31,9 +33,11 @@ class Processes:
         self._client = client
         self._containers = containers
 
-    async def run(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
+    async def run(
+        self, container_id: str, command: Sequence[str], timeout: float | None, options: ProcessOptions = _AS_MAIN
+    ) -> ExecResult:
         """A command that takes too long is killed."""
-        exec_id, connection = await self._start_exec(container_id, command, tty=False, stdin=False)
+        exec_id, connection = await self._start_exec(container_id, command, options, tty=False, stdin=False)
         kept = bytearray()
         process = self._exec_process(exec_id, connection, tty=False)
         try:
@@ -50,7 +54,7 @@ class Processes:
 
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
         """Start a command; see `Runtime.exec`."""
-        exec_id, connection = await self._start_exec(container_id, command, tty=tty, stdin=stdin)
+        exec_id, connection = await self._start_exec(container_id, command, _AS_MAIN, tty=tty, stdin=stdin)
         return self._exec_process(exec_id, connection, tty=tty)
 
     async def attach(self, container_id: str, *, tty: bool, stdin: bool) -> ProcessStream:
@@ -82,10 +86,10 @@ class Processes:
         return inspected
 
     async def _start_exec(
-        self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool
+        self, container_id: str, command: Sequence[str], options: ProcessOptions, *, tty: bool, stdin: bool
     ) -> tuple[str, Duplex]:
         try:
-            exec_id = await self._client.call(calls.create_exec, container_id, list(command), tty, stdin)
+            exec_id = await self._client.call(calls.create_exec, container_id, list(command), tty, stdin, options)
             path = await self._client.versioned(f"/exec/{exec_id}/start")
             return exec_id, await self._client.streams.upgrade(path, body={"Detach": False, "Tty": tty})
         except EngineError as error:

@@ -36,6 +36,7 @@ from node.runtime.interface import (
     ImageFiles,
     LogOptions,
     PodIdentity,
+    ProcessOptions,
     ProcessStream,
     Runtime,
     RuntimeEvent,
@@ -274,6 +275,14 @@ class DockerRuntime(Runtime):
     def image_files(self, image_id: str, scratch: Path) -> AbstractAsyncContextManager[ImageFiles]:
         """See `ImageReader`."""
         return self._images.files(image_id, scratch)
+
+    async def upper_folder(self, container_id: str) -> Path | None:
+        """See `DockerLike`."""
+        return await self._images.upper_folder(container_id)
+
+    async def exec_as(self, container_id: str, command: Sequence[str], options: ProcessOptions) -> ExecResult:
+        """See `DockerLike`."""
+        return await self._processes.run(container_id, command, None, options)
 
     async def export_image(self, reference: str, directory: Path) -> None:
         """See `ImageExporter`."""

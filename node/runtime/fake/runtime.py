@@ -36,6 +36,7 @@ from node.runtime.interface import (
     ImageFiles,
     LogOptions,
     Output,
+    ProcessOptions,
     ProcessStream,
     Runtime,
     RuntimeEvent,
@@ -121,6 +122,10 @@ class FakeRuntime(Runtime):
         self.image_roots: dict[str, Path] = {}
         # Ids of the sandboxes for which `is_sandbox_unfit` holds.
         self.unfit_sandboxes: set[str] = set()
+        # If a test sets it, each new container gets a folder there as its upper folder.
+        self.upper_folders: Path | None = None
+        # The commands of `exec_as` so far.
+        self.commands: list[tuple[Sequence[str], ProcessOptions]] = []
         # The calls so far, as (method, subject).
         self.calls: list[tuple[str, str]] = []
         for reference in images:
@@ -268,7 +273,19 @@ class FakeRuntime(Runtime):
             labels=dict(config.labels),
         )
         self._containers[container_id] = _FakeContainer(container, config, program((*config.command, *config.args)))
+        if self.upper_folders is not None:
+            (self.upper_folders / container_id).mkdir(parents=True)
         return container_id
+
+    async def upper_folder(self, container_id: str) -> Path | None:
+        """See `DockerLike`."""
+        self._enter("upper_folder", container_id)
+        return self.upper_folders / container_id if self.upper_folders and container_id in self._containers else None
+
+    async def exec_as(self, container_id: str, command: Sequence[str], options: ProcessOptions) -> ExecResult:
+        """See `DockerLike`."""
+        self.commands.append((command, options))
+        return await self.exec_sync(container_id, command, math.inf)
 
     @override
     async def start_container(self, container_id: str) -> None:

@@ -102,6 +102,19 @@ class ImageStore:
             for diff_id, blob, folder in zip(image.diff_ids, image.layers, reversed(lower.split(":")), strict=True)
         ]
 
+    async def upper_folder(self, container_id: str) -> Path | None:
+        """See `DockerLike`."""
+        request = snapshots_pb.MountsRequest(snapshotter=_SNAPSHOTTER, key=container_id)
+        try:
+            mounts = (await self._call(self._client.snapshots.Mounts, request)).mounts
+        except ContainerRuntimeError as failure:
+            # Another snapshotter may have the container, and containerd may then not have loaded this one.
+            if failure.gone or "snapshotter not loaded" in str(failure):
+                return None
+            raise
+        options = (option for mount in mounts for option in mount.options)
+        return next((Path(o.removeprefix("upperdir=")) for o in options if o.startswith("upperdir=")), None)
+
     async def drop_interrupted_pulls(self) -> None:
         """Delete what pulls have left that began before containerd's start.
 

@@ -1,8 +1,8 @@
 """The annotation that asks for optional parts of Docker's behaviour, without which a pod still runs. Pure.
 
 Masters and nodes refuse unknown fields of `kybern.io/like-docker`. This second annotation ignores unknown fields, so
-that a newer client can use it on an older cluster. For each of its fields, the pod's spec has a fallback. It applies
-only to the containers that `kybern.io/like-docker` names, and it grants no privilege.
+that a newer client can use it on an older cluster. For each field but the hooks, the pod's spec has a fallback. It
+applies only to the containers that `kybern.io/like-docker` names, and it grants no privilege.
 """
 
 from __future__ import annotations
@@ -42,6 +42,16 @@ class FileAttributes(Frozen, omit_defaults=True):
     owner: Owner = Owner()
 
 
+class Hook(Frozen, rename="camel", omit_defaults=True):
+    """A command that runs in a container. In its words and values, `$(NAME)` is a variable of the container."""
+
+    command: Annotated[tuple[str, ...], Meta(min_length=1)]
+    # `USER` or `USER:GROUP`, each a name or a number. `runAsNonRoot` applies to it.
+    user: Annotated[str, Meta(max_length=512)] = ""
+    environment: dict[str, str] = {}
+    working_dir: str = ""
+
+
 class Extras(Frozen, rename="camel", omit_defaults=True):
     """The annotation's value: the optional behaviour of Docker that a pod asks for."""
 
@@ -54,6 +64,10 @@ class Extras(Frozen, rename="camel", omit_defaults=True):
     checkout_owners: dict[str, Owner] = {}
     # Whether a container with `inspectOnly` also reports its `ImageUser`, for which the node may read /etc/passwd.
     reports_user: bool = False
+    # By container, the commands that follow its hook `postStart` or `preStop`, which is a sleep of 0 s if the container
+    # needs no other. Without that hook they do not run, so a copy of the pod that drops `lifecycle` drops them too.
+    post_start: dict[str, tuple[Hook, ...]] = {}
+    pre_stop: dict[str, tuple[Hook, ...]] = {}
 
 
 def parse(text: str) -> Extras:

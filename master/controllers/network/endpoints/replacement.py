@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from kybern.api.records.compose import restart_requests
 from kybern.api.records.compose.docker_network import REPLACING_SINCE
 from kybern.api.types import EndpointSlice, Pod
 
@@ -21,7 +22,7 @@ def began_at(slices: Collection[EndpointSlice], pods: Iterable[Pod], replicas: C
 
     `slices` are as they were last written. `replicas` says how many pods each of the Service's workloads wants.
     """
-    staying = {pod.uid: pod for pod in pods if not pod.deleting}
+    staying = {pod.uid: pod for pod in pods if not pod.deleting and not _is_restarting(pod)}
     if any(pod.ready or _has_failed(pod) for pod in staying.values() if not pod.finished):
         return None
     if any(replicas) and _served_by(slices) - staying.keys():
@@ -32,6 +33,11 @@ def began_at(slices: Collection[EndpointSlice], pods: Iterable[Pod], replicas: C
     labels = (each.metadata.labels.get(REPLACING_SINCE, "") for each in slices)
     since = min((int(text) for text in labels if text.isdecimal()), default=None)
     return since if since is not None and abs(now - since) < REPLACEMENT_TIMEOUT else None
+
+
+def _is_restarting(pod: Pod) -> bool:
+    """Whether its node has begun a requested restart. The next container is then the successor."""
+    return not pod.ready and restart_requests.is_pending(pod)
 
 
 def _served_by(slices: Iterable[EndpointSlice]) -> set[str]:

@@ -1,6 +1,6 @@
 """Plans `stop`, `start`, `restart` and `scale`, and the stops and starts within other plans.
 
-`verbs/lifecycle.py` calls the first four functions, which work on the workloads that the cluster has and apply no
+`verbs/lifecycle.py` calls the functions `plan_...`, which work on the workloads that the cluster has and apply no
 edit of the Compose file. A service stops before those that it depends on, and starts after them. A workload has *ended*
 if it is a Job that has completed or failed, or a service that has done its work and exited. Such a workload runs again
 only if the command names it.
@@ -22,7 +22,7 @@ from cli.compose.cluster.objects import (
     service_of,
     services_of,
 )
-from cli.compose.cluster.rollout import pending
+from cli.compose.cluster.rollout import has_failed, pending
 from cli.compose.cluster.state import State
 from cli.compose.convert.conversion import COMPLETED, HEALTHY, STARTED
 from cli.compose.convert.service import anonymous
@@ -40,6 +40,7 @@ from cli.compose.execute.pods import (
     Start,
     Stop,
 )
+from cli.compose.execute.restarts import RequireRestarted, Restart
 from cli.compose.mounted import Kind, locations_of
 from cli.compose.observe.dry_runs import Action, Step
 from cli.compose.ownership import Document
@@ -50,6 +51,7 @@ from cli.shared.reporting import warning
 from cli.shared.writers import is_stopped, replicas_before
 from kybern.api.records.compose import finished_pods
 from kybern.api.records.import_marks import MOVED_OUT, RENAMED_TO
+from kybern.api.types import Pod
 from kybern.claims.users import claims_of, has_ended
 from kybern.errors import UserError
 from kybern.formatting import several
@@ -57,11 +59,7 @@ from kybern.formatting import several
 
 def plan_stop(state: State, names: Collection[ObjectName], grace: int | None, *, has_recovered: bool = False) -> Plan:
     """Plan the stop of workloads. Raises UserError if that would lose data."""
-    running = [state.owned[name] for name in names if not has_ended(state.owned[name])]
-    # Stored (0.2.0): it gave an image's VOLUME no claim, so a database may have its files only in its container.
-    if old := [name_of(each)[1] for each in running if is_legacy(each) and not is_stopped(each)]:
-        problem = f"nothing was stopped: {several(old)} may have data that is only in the running container"
-        raise UserError(problem, "`kybern compose up -d` finds that out, and says how to keep it")
+    _require_claims(state, names, "stopped")
     operations = Operations(state, has_recovered=has_recovered)
     operations.add(*stop_in_order("", state, names, grace))
     operations.add(RequireStopped("", "not all services are known to have stopped"))
@@ -76,25 +74,55 @@ def plan_start(
     Those in `again` are tasks that have ended and are to run again. `moved` has the image tags that were pushed again,
     as `cluster_images.moved_tags` returns them.
     """
-    starting = [name for name in names if name in again or _awaits_start(state.owned[name])]
-    operations = [*_before_new_pods(state, starting, moved), *_start(state, names, again, is_restart=False)]
+    starting, after = _starting(state, names, again), shutdown.dependencies(state)
+    operations = [*_before_new_pods(state, starting, moved), *_accept_stale_claims(state, names)]
+    # A task that has failed has stopped its update, so the services that wait for it are still of the release before.
+    failed = {name for name in names if name[0] == "Job" and has_failed(state.owned[name])}.difference(again)
+    awaited = {name[1]: name for name in names if name not in failed}
+    for number, name in _in_start_order(state, names):
+        if name in starting:
+            operations += await_dependencies(name, after.get(name[1], {}), awaited)
+        operations += _start_one(state, name, again, f"starts {number}")
+    operations += _resume_tasks(state, names)
     if wait:
         operations.append(AwaitHealthy("--wait", names))
     return Plan(operations)
 
 
 def plan_restart(
-    state: State, names: Sequence[ObjectName], again: Collection[ObjectName], moved: Collection[str], grace: int | None
+    state: State,
+    names: Sequence[ObjectName],
+    named: Collection[str],
+    pods: Sequence[Pod],
+    moved: Collection[str],
+    grace: int | None,
 ) -> Plan:
-    """Plan to stop workloads and start them again. The arguments are as for `plan_start`. Raises UserError."""
+    """Plan to restart the containers of workloads, and to start those workloads that are stopped. Raises UserError.
+
+    `named` has the labels of the services that the command names, if any. `pods` are those of the newest releases: an
+    older one runs only because its successor does not work, and so is left alone. `moved` is as for `plan_start`.
+    """
+    _require_claims(state, names, "restarted")
+    again = names if named else ()
     operations = Operations(state)
-    operations.add(*_before_new_pods(state, names, moved), *plan_stop(state, names, grace).operations)
-    operations.add(*_start(state, names, again, is_restart=True))
-    if names:
-        operations.tell("A restart makes new containers, so files outside of volumes are discarded.")
+    operations.add(*_before_new_pods(state, _starting(state, names, again), moved), *_accept_stale_claims(state, names))
+    restarted: dict[str, list[str]] = {}
+    for number, name in _in_start_order(state, names):
+        workload = state.owned[name]
+        if has_ended(workload) or is_stopped(workload):
+            operations.add(*_start_one(state, name, again, f"starts {number}"))
+        elif own := _restartable(pods, name[1]):
+            restarted[name[1]] = own
+            services = services_of(workload).intersection(named) or services_of(workload)
+            operations.add(Restart("", name, own, services, grace, f"starts {number}"))
+        else:
+            operations.tell(warning(f"no container of {name[1]}'s newest release has started; see `kybern status`"))
+    operations.add(*_resume_tasks(state, [name for name in names if is_stopped(state.owned[name])]))
     mounts = (item for name in names for item in locations_of(state.owned[name]).items())
     if copied := [name for name, places in mounts if any(place.kind is Kind.FILES for place in places.values())]:
         operations.tell(f"The mounted files of {several(copied)} are copies; `kybern compose up -d` renews them.")
+    if restarted:
+        operations.add(RequireRestarted("", restarted))
     return Plan(operations.all)
 
 
@@ -191,32 +219,49 @@ def _accept_stale_claims(state: State, names: Collection[ObjectName]) -> Iterato
         yield from forget_move_out(stale)
 
 
-def _start(
-    state: State, names: Collection[ObjectName], again: Collection[ObjectName], *, is_restart: bool
-) -> Iterator[Operation]:
-    yield from _accept_stale_claims(state, names)
-    after = shutdown.dependencies(state)
-    groups = reversed(shutdown.in_stop_order(names, after))
-    for number, name in ((number, name) for number, group in enumerate(groups) for name in group):
-        workload = state.owned[name]
-        is_over = has_ended(workload)
-        is_due = name in again if is_over else is_restart or is_stopped(workload)
-        if not is_due:
-            yield from restart_finished_replicas(workload)
-            continue
-        if not is_restart:
-            yield from await_dependencies(name, after.get(name[1], {}), {each[1]: each for each in names})
-        if is_over and name[0] == "Job":
-            yield from _run_again(state, name)
-        else:
-            yield Start("", name, _replicas(state, name), workload=workload, peers=f"starts {number}")
+def _require_claims(state: State, names: Collection[ObjectName], verb: str) -> None:
+    """Stored (0.2.0): it gave an image's VOLUME no claim, so a database may have its files only in its container."""
+    running = (state.owned[name] for name in names if not has_ended(state.owned[name]))
+    if old := [name_of(each)[1] for each in running if is_legacy(each) and not is_stopped(each)]:
+        problem = f"nothing was {verb}: {several(old)} may have data that is only in the running container"
+        raise UserError(problem, "`kybern compose up -d` finds that out, and says how to keep it")
+
+
+def _restartable(pods: Iterable[Pod], service: str) -> list[str]:
+    """Return the names of a service's pods that have had a container, the healthy ones last."""
+    own = (pod for pod in pods if pod.metadata.labels.get(naming.SERVICE) == service)
+    present = (pod for pod in own if not (pod.deleting or pod.finished or naming.ONE_OFF in pod.metadata.labels))
+    started = (pod for pod in present if any(status.container_id for status in pod.status.container_statuses))
+    return [pod.name for pod in sorted(started, key=lambda pod: (pod.ready, pod.name))]
+
+
+def _in_start_order(state: State, names: Collection[ObjectName]) -> list[tuple[int, ObjectName]]:
+    """Return the workloads, each with the number of the group within which the order does not matter."""
+    groups = reversed(shutdown.in_stop_order(names, shutdown.dependencies(state)))
+    return [(number, name) for number, group in enumerate(groups) for name in group]
+
+
+def _starting(state: State, names: Iterable[ObjectName], again: Collection[ObjectName]) -> list[ObjectName]:
+    """Return the workloads that get new pods: those that are stopped, and those in `again` that have ended."""
+    return [
+        name for name in names if (name in again if has_ended(state.owned[name]) else is_stopped(state.owned[name]))
+    ]
+
+
+def _start_one(state: State, name: ObjectName, again: Collection[ObjectName], peers: str) -> Iterator[Operation]:
+    workload = state.owned[name]
+    if not _starting(state, [name], again):
+        yield from restart_finished_replicas(workload)
+    elif has_ended(workload) and name[0] == "Job":
+        yield from _run_again(state, name)
+    else:
+        yield Start("", name, _replicas(state, name), workload=workload, peers=peers)
+
+
+def _resume_tasks(state: State, names: Collection[ObjectName]) -> Iterator[Operation]:
     for name in shutdown.tasks_of(state, names):
-        if is_restart or is_stopped(state.owned[name]):
+        if is_stopped(state.owned[name]):
             yield Start("its service starts", name, is_silent=True, workload=state.owned[name])
-
-
-def _awaits_start(workload: Document) -> bool:
-    return is_stopped(workload) and not has_ended(workload)
 
 
 def _replicas(state: State, name: ObjectName) -> int | None:

@@ -7,11 +7,14 @@ has the services that the user has named, and the Compose file if there is one.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from functools import partial
 
+import msgspec
+
 from cli.compose import naming
-from cli.compose.cluster import shutdown
+from cli.compose.cluster import newest, shutdown
 from cli.compose.cluster.objects import ObjectName, ProjectClient, images_of, name_of
 from cli.compose.cluster.state import State, read_state
 from cli.compose.execute.base import Plan, Tell
@@ -31,6 +34,7 @@ from cli.compose.verbs.scope import Scope
 from cli.shared.reporting import warning
 from cli.shared.writers import is_stopped
 from kybern.api.errors import Reason, StatusError
+from kybern.api.types import Pod
 from kybern.claims import fact_reader
 from kybern.claims.users import has_ended
 from kybern.errors import UserError
@@ -51,6 +55,7 @@ class Lifecycle:
         async with self._session(scope.command("stop")) as session:
             await check_origin(session, scope.project)
             await stop_within(session, scope, grace)
+        self._output.line("A stopped service keeps its volumes, and no other file. `restart` keeps all.")
 
     async def start(self, scope: Scope, *, wait: bool = False) -> None:
         """Start stopped services with their dependencies. A task that has ended runs again only if it is named."""
@@ -70,18 +75,23 @@ class Lifecycle:
             await session.execute(plan, state, is_last=True)
 
     async def restart(self, scope: Scope, grace: int | None = None, *, dependents: bool = True) -> None:
-        """Stop services, and start them with new containers; also the `dependents` that have `restart: true`."""
+        """Restart the containers of services, with their files; also the `dependents` that have `restart: true`."""
         session = self._session(scope.command("restart", *_given({"--no-deps": not dependents})))
         async with session.reading(read_state) as state:
             await check_origin(session, scope.project)
             names = self._existing(scope, state)
             if dependents and scope.names and scope.project is not None:
-                names = Scope(service_selection.with_restarted(scope.project, scope.names), scope.project).workloads(
-                    state
-                )
+                scope = Scope(service_selection.with_restarted(scope.project, scope.names), scope.project)
+                names = scope.workloads(state)
             require_no_blockers(deleted_claims.notes(state, [state.owned[name] for name in names]), strict=False)
-            moved = await cluster_images.moved_tags(session.client, state.workloads)
-            plan = plan_restart(state, names, names if scope.names else (), moved, grace)
+            moved, documents = await asyncio.gather(
+                cluster_images.moved_tags(session.client, state.workloads),
+                session.client.labelled("Pod", *newest.REVISIONS.values()),
+            )
+            outdated = newest.outdated_pods([*state.workloads, *documents])
+            pods = [msgspec.convert(each, Pod) for each in documents if each["kind"] == "Pod"]
+            named = set(map(naming.label, scope.names))
+            plan = plan_restart(state, names, named, [pod for pod in pods if pod.name not in outdated], moved, grace)
             await session.execute(plan, state, is_last=True)
 
     async def scale(self, numbers: Mapping[str, int], project: Project | None = None) -> None:

@@ -47,7 +47,8 @@ async def test_start_and_up_undo_a_stop_of_every_kind_and_leave_no_conflict(shop
     await shop.apply("", WEB % 2 + rest)
     shop.said = ""
     await lifecycle.stop(Scope())
-    assert shop.said.splitlines()[-1] == "deployment/db stopped"
+    assert shop.said.splitlines()[-2] == "deployment/db stopped"
+    assert "keeps its volumes, and no other file" in shop.said
     assert running() == (0, 0, False)
     await lifecycle.start(Scope(["web"]))
     assert running() == (1, 2, False)

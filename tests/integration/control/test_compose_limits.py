@@ -59,12 +59,12 @@ async def test_a_quota_without_room_for_the_history_stops_no_deploy(shop):
     assert shop.read(DEPLOYMENTS, "db")["spec"]["template"]["spec"]["containers"][0]["args"] == ["b"]
 
 
-async def test_a_role_that_may_only_change_workloads_restarts_them(shop, monkeypatch):
+async def test_a_role_that_may_only_change_pods_restarts_them(shop, monkeypatch):
     await shop.apply("")
     ask = shop.client.api.ask
 
     async def restricted(method, path, *more):
-        if "/configmaps/" in path or (method != "GET" and "/deployments/" not in path):
+        if "/configmaps/" in path or (method != "GET" and "/pods/" not in path):
             raise errors.from_document({"reason": "Forbidden", "message": "not yours"}, 403)
         return await ask(method, path, *more)
 

@@ -85,13 +85,21 @@ async def test_round_trips_do_not_grow_with_the_services(shop: Shop, services: i
 
 
 @pytest.mark.parametrize("services", [1, 6])
-async def test_a_restart_changes_independent_services_side_by_side(shop: Shop, services: int) -> None:
+async def test_restart_stop_and_start_change_independent_services_side_by_side(shop: Shop, services: int) -> None:
     await shop.apply("", others(services - 1).replace("scale: 0", "scale: 1"), ApplyOptions(wait=True))
     owners = shop.read(DEPLOYMENTS, "db")["metadata"]["managedFields"]
 
-    restart = await cost_of(shop, Lifecycle(shop.client, shop).restart(Scope(())))
+    async def stop_and_start() -> None:
+        await Lifecycle(shop.client, shop).stop(Scope(()))
+        await Lifecycle(shop.client, shop).start(Scope(()))
 
-    stops_and_starts = [each.split()[0] for each in restart.requests if "PATCH" in each and "/deployments/" in each]
+    restart = await cost_of(shop, Lifecycle(shop.client, shop).restart(Scope(())))
+    both = await cost_of(shop, stop_and_start())
+
+    restarts = [each.split()[0] for each in restart.requests if "PATCH" in each and "/pods/" in each]
+    assert len(restarts) == services
+    assert len(set(restarts)) <= 3
+    stops_and_starts = [each.split()[0] for each in both.requests if "PATCH" in each and "/deployments/" in each]
     # Each service is stopped and started, and gets its fields back each time. In turn, six would take 24 steps.
     assert len(stops_and_starts) == 4 * services
     assert len(set(stops_and_starts)) <= 8

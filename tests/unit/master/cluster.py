@@ -12,7 +12,7 @@ from typing import Any
 from kybern.api import resources, wellknown
 from kybern.api.errors import StatusError
 from kybern.api.helpers import conditions
-from kybern.api.records.compose import docker_extras, finished_pods, image_facts, like_docker
+from kybern.api.records.compose import docker_extras, finished_pods, image_facts, like_docker, restart_requests
 from kybern.api.types import Node, Pod
 from kybern.api.types.network import PORT_ERRORS
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
@@ -112,6 +112,9 @@ class Agents:
             answer = {"containerStatuses": [waiting(c.name, c.image, self.inspection) for c in pod.spec.containers]}
             await self.client.patch(resources.PODS, pod.name, {"status": answer}, pod.namespace, subresource="status")
             return
+        if restart_requests.is_pending(pod):
+            await self._restart(pod)
+            return
         created = pod.metadata.creation_timestamp
         assert created is not None
         phase = next((ENDS[c.image] for c in pod.spec.containers if c.image in ENDS), "")
@@ -142,10 +145,29 @@ class Agents:
             "startTime": rfc3339(created),
             "podIP": address,
             "podIPs": [{"ip": address}],
-            "containerStatuses": [running(c.name, c.image, now) for c in pod.spec.containers],
+            "containerStatuses": [running(c.name, c.image, now) | _run_of(pod, c.name) for c in pod.spec.containers],
             "conditions": [*others, {"type": "Ready", "status": "True", "lastTransitionTime": rfc3339(now)}],
         }
         await self.client.patch(resources.PODS, pod.name, {"status": status}, pod.namespace, subresource="status")
+
+    async def _restart(self, pod: Pod) -> None:
+        """The pod turns unready, then gets its next containers, and `_sync_pod` makes it ready again."""
+        status: Document = {"conditions": [{"type": "Ready", "status": "False"}]}
+        if not pod.ready:
+            status["containerStatuses"] = [
+                running(c.name, c.image, self.clock.now()) | _run_of(pod, c.name) | {"ready": False}
+                for c in pod.spec.containers
+            ]
+        await self.client.patch(resources.PODS, pod.name, {"status": status}, pod.namespace, subresource="status")
+
+
+def _run_of(pod: Pod, name: str) -> Document:
+    """The id and the count of the run that a container of Compose is to have now."""
+    if not like_docker.is_requested(pod):
+        return {}
+    before = next((each for each in pod.status.container_statuses if each.name == name), None)
+    count = before.restart_count + (before.container_id in restart_requests.of_pod(pod).containers) if before else 0
+    return {"containerID": f"fake://{pod.name}.{name}.{count}", "restartCount": count}
 
 
 class World:

@@ -17,6 +17,7 @@ from cli.compose.convert.service import (
     autoheal,
     devices,
     gpus,
+    hooks,
     lost_variables,
     name_servers,
     one_off,
@@ -63,7 +64,7 @@ def read(pod: PodBuilder) -> None:
     elif container.get("args") == [] and "command" not in container:
         pod.note("command", "an empty command is the image's; set `entrypoint:` to run without it")
     _environment(pod)
-    if (folder := fields.text("working_dir")) is not None:
+    if (folder := hooks.working_dir(pod, fields, "working_dir")) is not None:
         container["workingDir"] = folder
     for key, field in (("stdin_open", "stdin"), ("tty", "tty")):
         if fields.flag(key):
@@ -101,19 +102,9 @@ def _argv(pod: PodBuilder, key: str, fields: Fields | None = None) -> list[str] 
 
 
 def _lifecycle(pod: PodBuilder) -> None:
-    """Read the stop signal, and hooks that are one plain command. Other hooks stay unread, and so get a note."""
-    fields = pod.fields
-    lifecycle: Document = {}
-    for key, field in (("post_start", "postStart"), ("pre_stop", "preStop")):
-        hooks = fields.take(key)
-        if isinstance(hooks, list) and len(hooks) == 1 and isinstance(hooks[0], dict) and set(hooks[0]) == {"command"}:
-            argv = _argv(pod, "command", Fields(hooks[0], f"{fields.path}.{key}[0]"))
-            if argv and variables.runs_in_shell(argv) and pod.building.project.has_variables(key, hooks[0]["command"]):
-                argv = variables.hide_command(pod, key, argv)
-            lifecycle |= {field: {"exec": {"command": argv}}} if argv else {}
-        else:
-            fields.put(key, hooks)
-    if text := fields.text("stop_signal"):
+    """Read the hooks and the stop signal."""
+    lifecycle = hooks.read(pod, lambda entry: _argv(pod, "command", entry))
+    if text := pod.fields.text("stop_signal"):
         by_number = {str(number): name for number, name in linux.SIGNALS.items()}
         name = by_number.get(text) or f"SIG{text.upper().removeprefix('SIG')}"
         if name in by_number.values() or re.fullmatch(r"SIGRTMIN(\+([1-9]|1[0-5]))?", name):

@@ -21,7 +21,7 @@ from cli.compose.load.fields import Fields
 from cli.compose.load.project import Project
 from cli.compose.mounted import Mounted
 from cli.compose.notes import Blocker, Notes, Remark
-from kybern.api.records.compose.docker_extras import FileAttributes, Owner
+from kybern.api.records.compose.docker_extras import FileAttributes, Hook, Owner
 from kybern.api.records.compose.image_facts import ImageFacts
 from kybern.api.records.compose.like_docker import ContainerRequest, DevicePermissions, TmpfsOptions
 from kybern.api.syntax import names
@@ -130,6 +130,8 @@ class PodBuilder:
     devices: dict[str, DevicePermissions] = field(default_factory=dict)
     files: dict[str, dict[str, FileAttributes]] = field(default_factory=dict)
     has_init: bool = False
+    # By `postStart` or `preStop`, the hooks that Kubernetes cannot express.
+    hooks: dict[str, tuple[Hook, ...]] = field(default_factory=dict)
     # The container's owner for mounted files that are private to the user of the checkout. None if there are none.
     checkout_owner: Owner | None = None
     # The mount paths of the service's own anonymous volumes.

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from cli.compose import inspected, naming
-from cli.compose.convert.service import anonymous, clean_exit, overlap, placement, server_or_task
+from cli.compose.convert.service import anonymous, clean_exit, hooks, overlap, placement, server_or_task
 from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.errors import ComposeError
 from cli.compose.load.fields import Fields
@@ -235,7 +235,12 @@ def _template(pod: PodBuilder) -> Document:
 def _extras(pod: PodBuilder) -> docker_extras.Extras:
     services = (pod, *pod.guests)
     owners = {each.label: each.checkout_owner for each in services if each.checkout_owner is not None}
-    return docker_extras.Extras(pod.files, tuple(each.label for each in services if each.has_init), owners)
+    init = tuple(each.label for each in services if each.has_init)
+    post_start, pre_stop = (
+        {each.label: each.hooks[field] for each in services if field in each.hooks}
+        for field in ("postStart", "preStop")
+    )
+    return docker_extras.Extras(pod.files, init, owners, post_start=post_start, pre_stop=pre_stop)
 
 
 def _request(pod: PodBuilder) -> str:
@@ -250,11 +255,12 @@ def _request(pod: PodBuilder) -> str:
 
 def _with_exposed_ports(pod: PodBuilder) -> Document:
     """Return the container, with the image's exposed ports if the file names none."""
+    container = hooks.with_placeholders(pod)
     # Not with `network_mode`: on the host's network, each would count as a host port and keep other pods off the node.
     if pod.image is None or not pod.image.ports or pod.definition.get("network_mode"):
-        return pod.container
+        return container
     ports = [{"containerPort": number, "protocol": protocol} for number, protocol in pod.image.ports]
-    return {**pod.container, "ports": pod.container.get("ports") or ports}
+    return {**container, "ports": container.get("ports") or ports}
 
 
 def _security_context(pod: PodBuilder) -> Document:

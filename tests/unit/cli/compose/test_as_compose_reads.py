@@ -151,7 +151,6 @@ def test_a_health_check_is_not_expanded_and_mounts_keep_their_modes(tmp_path: Pa
         ("mem_swappiness: 0", "mem_swappiness", False),
         ("tmpfs: '/a:suid'", "tmpfs", False),
         ("pre_start: [{command: a}]", "pre_start", False),
-        ("post_start: [{command: a, user: root}]", "post_start", False),
         ("gpus: all", "gpus", False),
         ("ports: ['80:80', '80:81']", "ports", False),
         ("volumes: [{type: npipe, source: a, target: /a}]", "volumes", False),

@@ -227,11 +227,14 @@ def test_down_spares_the_claim_of_a_cron_job_outside_of_the_project(shop):
     assert (CLAIM, "x") not in deletions.plan_deletion("shop", shop.owned, volumes=True, facts=shop.facts(other)).doomed
 
 
-def test_a_restart_backs_up_before_a_tag_that_was_pushed_again_and_says_what_it_discards(shop):
+def test_a_restart_backs_up_only_if_a_stopped_service_gets_a_tag_that_was_pushed_again(shop):
+    def backups(moved):
+        return backed_up(plan_restart(shop.state, [("Deployment", "web")], (), (), moved, None))
+
     shop.up(db=DB, web=WEB)
-    plans = [plan_restart(shop.state, [("Deployment", "web")], (), moved, None) for moved in ([], ["web:1"])]
-    assert list(map(backed_up, plans)) == [[], ["x"]]
-    assert "files outside of volumes are discarded" in list(plans[0].describe())[-1]
+    assert backups(["web:1"]) == []
+    shop.owned["Deployment", "web"]["spec"]["replicas"] = 0
+    assert (backups([]), backups(["web:1"])) == ([], ["x"])
 
 
 def test_the_history_is_bounded(shop):

@@ -76,8 +76,9 @@ def store(pod: PodBuilder) -> None:
         ]
     if keys:
         pod.depend(pod.variables)
-        contents = {key: pod.variables[name].encode() for name, key in keys.items()}
-        earlier = {key: stored[key] for key in _keys_to_keep(pod, stored, contents.keys())}
+    contents = {key: pod.variables[name].encode() for name, key in keys.items()}
+    earlier = {key: stored[key] for key in _keys_to_keep(pod, stored, contents.keys())}
+    if earlier or contents:
         pod.building.add_object(content_object("Secret", secret, earlier | contents))
 
 

@@ -181,7 +181,7 @@ def restart(
         bool, typer.Option("--no-deps", help="Leave out the services that depend on these with `restart: true`.")
     ] = False,
 ) -> None:
-    """Stop services and start them again.
+    """Restart the containers of services, with their files.
 
     Edits of the Compose file and of mounted files take effect with `up`, not with a restart.
     """

@@ -64,7 +64,7 @@ def rules_needed(converted: ConvertedProject, *, converts_anew: bool) -> int:
 
 
 def ignored_extras(converted: ConvertedProject, nodes: Sequence[str]) -> Iterator[Note]:
-    """Yield notes about the file modes and `init` that services lack."""
+    """Yield notes about the file modes, `init` and hooks that services lack."""
     where = f"on {several(nodes)}, with CRI-O,"
     for document in (workload.document for workload in converted.workloads if nodes):
         name, extras = document["metadata"]["name"], extras_of(document)
@@ -72,6 +72,8 @@ def ignored_extras(converted: ConvertedProject, nodes: Sequence[str]) -> Iterato
             yield Note(name, "volumes", f"{where} its mounted files lack their modes and owners", inherited=True)
         if extras.init:
             yield Note(name, "init", f"{where} the pod's sandbox is process 1", inherited=True)
+        for key in (key for key, hooks in (("post_start", extras.post_start), ("pre_stop", extras.pre_stop)) if hooks):
+            yield Note(name, key, f"{where} only a single hook with nothing but `command` can run", Weight.BLOCKS)
 
 
 def unmounted_claims(converted: ConvertedProject, state: State) -> Iterator[Note]:

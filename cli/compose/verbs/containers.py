@@ -14,6 +14,7 @@ from cli.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of
 from cli.compose.ownership import Document
 from cli.shared.writers import is_stopped
 from kybern.api.records.compose import finished_pods
+from kybern.api.records.compose.restart_requests import RESTARTED
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import ContainerStatus, Pod
 from kybern.api.types.pods import Probe
@@ -134,7 +135,7 @@ def _of_pod(document: Document, now: datetime) -> list[Container]:
         state, running, last = _state_of(pod, status), status.state.running, status.last_state.terminated
         ended = status.state.terminated or last
         # While a container waits for its restart, its last state is that of its present run.
-        earlier = last if status.state.waiting is None else None
+        earlier = last if status.state.waiting is None and last and last.reason != RESTARTED else None
         container = Container(
             pod.name,
             spec.name,

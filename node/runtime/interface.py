@@ -431,7 +431,7 @@ class ImageReader(Protocol):
 
 @runtime_checkable
 class DockerLike(Protocol):
-    """What containers need beyond the CRI to restart and run hooks as in Docker. Methods raise ContainerRuntimeError."""
+    """What restarts and hooks as in Docker need beyond the CRI. Methods raise ContainerRuntimeError."""
 
     async def upper_folder(self, container_id: str) -> Path | None:
         """The upper folder of a container's overlay mount. None if the container is gone, or has no such mount."""

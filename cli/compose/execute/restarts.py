@@ -53,7 +53,7 @@ class Restart(Operation):
                 is_done = False
             elif pod.ready and name != self.pods[-1] and not await _until(context, name, _is_ready, context.timeout):
                 problem = f"{name} is not healthy {context.timeout:g} s after its restart, so the others keep running"
-                raise UserError(problem, f"`kybern why pod/{name} -n {pod.namespace}` says why")
+                raise UserError(problem, "`kybern compose ps` shows how all services are doing")
         if is_done:
             context.output.line(self.summary())
 
@@ -89,6 +89,7 @@ class RequireRestarted(Operation):
             for pod in late:
                 await _annotate(context, pod, None)
             names = " ".join(sorted({services[pod.name] for pod in late}))
+            # Legacy (0.6.0): its agents ignore the request.
             raise UserError(
                 f"not restarted: {several([f'{pod.name} on {pod.spec.node_name}' for pod in late])}",
                 "`kybern status` shows a node that is down and a container that cannot start. A node that runs 0.6.0, "

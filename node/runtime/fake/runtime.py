@@ -20,6 +20,7 @@ from pathlib import Path
 
 from typing_extensions import override
 
+from kybern.api.syntax.file_names import FileName, below
 from kybern.clock import Clock
 from node.runtime import image_root
 from node.runtime.events import EventBroadcaster
@@ -274,13 +275,15 @@ class FakeRuntime(Runtime):
         )
         self._containers[container_id] = _FakeContainer(container, config, program((*config.command, *config.args)))
         if self.upper_folders is not None:
-            (self.upper_folders / container_id).mkdir(parents=True)
+            below(self.upper_folders, FileName(container_id)).mkdir(parents=True)
         return container_id
 
     async def upper_folder(self, container_id: str) -> Path | None:
         """See `DockerLike`."""
         self._enter("upper_folder", container_id)
-        return self.upper_folders / container_id if self.upper_folders and container_id in self._containers else None
+        if self.upper_folders is None or container_id not in self._containers:
+            return None
+        return below(self.upper_folders, FileName(container_id))
 
     async def exec_as(self, container_id: str, command: Sequence[str], options: ProcessOptions) -> ExecResult:
         """See `DockerLike`."""

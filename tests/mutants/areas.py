@@ -137,6 +137,7 @@ AREAS = {
             "cli/compose/execute/data_backups.py": "",
             "cli/compose/plan/deletions.py": "",
             "cli/compose/plan/what_ran.py": "",
+            "cli/compose/plan/earlier_pods.py": "",
             "cli/compose/releases/deploy_list.py": "",
             "cli/compose/cluster/revisions.py": "_is_of_a_project",
             "cli/compose/plan/guards/moved_out.py": "",

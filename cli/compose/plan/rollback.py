@@ -1,7 +1,7 @@
 """Plans a rollback to an earlier deploy, with or without restoring its data.
 
 `verbs/rollback.py` has chosen the *target* in the project's history, and has put its pods into the present project
-(`what_ran.py`). `plan_rollback` runs the guards, and orders these steps:
+(`earlier_pods.py`). `plan_rollback` runs the guards, and orders these steps:
 
 1. Back up the data that the older images or the restore can change.
 2. Enter the rollback in the history, with the workloads that it is to leave running. If it is cut off while those are
@@ -30,7 +30,7 @@ from cli.compose.execute.pods import EndOneOffs, RequireStopped, Stop
 from cli.compose.execute.records import NoteProgress, RecordRollback
 from cli.compose.notes import Weight
 from cli.compose.observe.observation import Goal, Observed
-from cli.compose.plan import lifecycle, what_ran
+from cli.compose.plan import earlier_pods, lifecycle, what_ran
 from cli.compose.plan.data_at_risk import within_reach
 from cli.compose.plan.guards.demands import check_goal
 from cli.compose.plan.objects import await_start, change_objects, last_wait, remove_unused_copies
@@ -43,6 +43,7 @@ from cli.shared.reporting import warning
 from cli.shared.writers import is_stopped
 from kybern.api.records.backups.volume_backups import Backup
 from kybern.claims.users import has_ended, users_in
+from kybern.errors import UserError
 from kybern.formatting import several
 
 
@@ -82,7 +83,7 @@ def plan_rollback(goal: Goal, seen: Observed, way: Return, number: int) -> Plan:
     if options.backup and not is_cut_off and claims:
         # A rollback is a repair, so it goes on if the backup fails.
         operations.add(BackUp("the rollback can change it", claims, is_required=False, is_urgent=True))
-    revision = what_ran.with_returned(way.present.revision or way.revision, goal.converted, state)
+    revision = earlier_pods.with_returned(way.present.revision or way.revision, goal.converted, state)
     history = _with_rollback(history, way, revision, number, is_cut_off=is_cut_off)
     operations.add(RecordRollback("for a further --rollback", history, claims))
     if way.proof is not None:
@@ -152,6 +153,20 @@ def _about_the_others(goal: Goal, way: Return, stopped: Collection[ObjectName]) 
     for kind, name in sorted(each for each in stopped if each[1] not in started):
         command = "up -d" if kind in ("Job", CRON_JOB) else f"start {name}"
         yield warning(f"{name} stays stopped, because it has no earlier release. `kybern compose {command}` starts it")
+
+
+def require_what_they_need(goal: Goal, target: Revision, restored: Collection[str]) -> None:
+    """Raise UserError if a server of the target is gone, and returning services or the `restored` claims need it.
+
+    That happens above all after a rename. The old release would look for its database under the old name.
+    """
+    present = {*images_of(goal.state.workloads), *(goal.scope.chosen or ())}
+    gone = [each for each in target.documents if each["kind"] != "Job" and name_of(each)[1] not in present]
+    needed = {name for each in goal.converted.workloads if goal.scope.covers(each.document) for name in each.after}
+    needed |= {user.name for user in users_in(gone, restored) if user.claim in restored and user.writes}
+    if names := sorted(needed.intersection(name_of(each)[1] for each in gone)):
+        problem = f"nothing was changed, because that deploy needs {several(names)}, and a rollback adds no service"
+        raise UserError(problem, "first bring that back with `up`, after a rename with --rename NEW=OLD")
 
 
 def left_alone(goal: Goal, target: Revision) -> Iterator[str]:

@@ -33,9 +33,9 @@ from cli.compose.images.inspection import Inspector
 from cli.compose.notes import Note, Weight
 from cli.compose.observe import rollback_backups
 from cli.compose.observe.observation import Goal, observe
-from cli.compose.plan import failure, untouched, what_ran
+from cli.compose.plan import earlier_pods, failure, untouched, what_ran
 from cli.compose.plan.guards.demands import check_goal
-from cli.compose.plan.rollback import Return, left_alone, plan_rollback
+from cli.compose.plan.rollback import Return, left_alone, plan_rollback, require_what_they_need
 from cli.compose.releases import choices, deploy_list
 from cli.compose.releases.versions import other_images
 from cli.shared.writers import is_stopped
@@ -62,7 +62,7 @@ async def roll_back(
     present = what_ran.present_entry(state)
     names = {*(what_ran.running(state) if ran is None else ran), *state.history.current.starts}
     names |= {name for (kind, name), each in state.owned.items() if kind == CRON_JOB and not is_stopped(each)}
-    converted, chosen = what_ran.with_pods_of(
+    converted, chosen = earlier_pods.with_pods_of(
         target, present.revision or target, state, names, keeps_secrets=ran is None
     )
     converted = await _with_exact_parts(client, state, converted, chosen, target)
@@ -70,6 +70,7 @@ async def roll_back(
     weight = Weight.DATA if inspector.weight_of_failure is Weight.DATA else Weight.BLOCKS
     converted = container_data.protect(converted, state, force=options.force, uninspected=weight)
     goal = Goal(converted, state, state.mounted(), options, Scope(chosen))
+    require_what_they_need(goal, target, deploy_list.backups_since(state.history, position) if options.restore else ())
     seen = await observe(client, goal, inspector.processors.nodes)
     session.line(f"Returning to {choices.describe(state.history.entries[position], session.lock.journal)}.")
     backups = {}

@@ -8,6 +8,7 @@ import pytest
 from cli.compose.cluster.objects import RESOURCES, containers_of
 from cli.compose.cluster.rollout import RolloutError
 from cli.compose.cluster.state import read_state
+from cli.compose.convert.https.ingresses import routes_in
 from cli.compose.execute.objects import Apply
 from cli.compose.execute.pods import AwaitHealthy
 from cli.compose.plan.changes import variables_of
@@ -181,3 +182,32 @@ async def test_a_deploy_that_is_killed_between_its_two_records_has_no_entry(shop
         patched.setattr(type(shop.client), "apply", until_current)
         await shop.apply("command: three")
     assert [each.number for each in (await read_state(shop.client)).history.entries] == [1, 2]
+
+
+async def test_a_site_and_a_port_lead_to_where_the_earlier_release_listens(shop):
+    for port in (8080, 3000):
+        await shop.apply(
+            f"command: on{port}, ports: ['8001:{port}'], x-kybern: {{https: {{host: a.test, port: {port}}}}}"
+        )
+    await shop.roll_back()
+    assert [route.port for route in routes_in(await shop.client.labelled("Ingress"))] == [8080]
+    (port,) = shop.read(RESOURCES["Service"], "db-published")["spec"]["ports"]
+    (rule,) = shop.read(RESOURCES["NetworkPolicy"], "published-db")["spec"]["ingress"]
+    assert (port["port"], port["targetPort"], [each["port"] for each in rule["ports"]]) == (8001, 8080, [8080])
+
+
+async def test_a_database_whose_port_was_closed_keeps_its_pods(shop):
+    await shop.apply("command: db, restart: always, ports: ['5432:5432']", "  web: {image: b, command: one}")
+    await shop.apply("command: db, restart: always", "  web: {image: b, command: two}")
+    before = shop.read(RESOURCES["Deployment"], "db")["spec"]
+    await shop.roll_back()
+    assert (await releases(shop))["web"] == "one"
+    assert shop.read(RESOURCES["Deployment"], "db")["spec"]["template"] == before["template"]
+
+
+async def test_a_release_does_not_return_without_a_service_that_it_depends_on(shop):
+    await shop.apply("command: db", "  web: {image: b, command: one, depends_on: [db]}")
+    rest = "  web: {image: b, command: two, depends_on: [store]}"
+    await shop.apply("command: db", rest, ApplyOptions(renames={"db": "store"}), name="store")
+    with pytest.raises(UserError, match="nothing was changed, because that deploy needs db"):
+        await shop.roll_back()

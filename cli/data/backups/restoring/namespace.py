@@ -82,8 +82,7 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
     )
     plan = namespace_plan.make(saved, objects, live, choice, backup.short_id)
     plan = await staging_copy.separate_plan(api, plan, choice.namespace, choice.target, tell, staging=choice.staging)
-    if choice.target == choice.namespace:
-        plan = await taken_hosts.without_taken(api, plan, saved, choice.names)
+    plan = await taken_hosts.without_taken(api, plan, saved, choice)
     own = list(plan.objects)
     claims = [stored for stored in own if stored.plural == "persistentvolumeclaims"]
     awaited = await source.awaited(claims, backup if choice.prefix else None, tell, [saved])

@@ -8,12 +8,12 @@ by itself, because the other namespace may be the site's rightful successor.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 import msgspec
 
-from cli.data.backups.restoring.namespace_plan import Plan
+from cli.data.backups.restoring.namespace_plan import Choice, Plan
 from cli.data.backups.restoring.side_effects import SideEffect
 from kybern.api.records.ingress.claims import Claims
 from kybern.api.records.ingress.host_ownership import Claim, Ownership, Problems, reservations_of, wildcards_over
@@ -27,11 +27,10 @@ from kybern.document import Document
 from kybern.formatting import printable
 
 
-async def without_taken(
-    api: ObjectsClient, plan: Plan, namespace: Stored, is_asked_for: Callable[[Stored], bool]
-) -> Plan:
-    """Return the plan of a restore under the namespace's own name, without such Ingresses. Raises StatusError."""
-    if not (saved := [each for each in plan.missing if each.plural == INGRESSES.plural and not is_asked_for(each)]):
+async def without_taken(api: ObjectsClient, plan: Plan, namespace: Stored, choice: Choice) -> Plan:
+    """Return the plan without such Ingresses. `staging_copy.py` sees to a copy's. Raises StatusError."""
+    saved = [each for each in plan.missing if each.plural == INGRESSES.plural and not choice.names(each)]
+    if not saved or choice.target != choice.namespace:
         return plan
     ingresses, namespaces = await asyncio.gather(api.documents(INGRESSES), api.documents(NAMESPACES))
     # A namespace that the restore creates gets its reservations back.

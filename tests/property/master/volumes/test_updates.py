@@ -233,8 +233,9 @@ def test_an_update_that_renames_its_service_has_a_way_back(options):
         before = await story.running(OLD)
         await story.run(File(service="database", version=2), **options)
         await story.running(NEW)
-        assert (await story.run()).says("database stays stopped")
-        assert (await story.run(OLD, renames={"database": "db"})).has_succeeded
+        assert (await story.run()).says("nothing was changed, because that deploy needs db")
+        assert (await story.run(NEW, renames={"database": "db"})).has_succeeded
+        assert (await story.run()).has_succeeded
         rows = await story.running(OLD)
         assert before - rows == set()
         assert rows & story.migrated() == set()

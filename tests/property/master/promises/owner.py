@@ -4,6 +4,7 @@ import random
 from dataclasses import replace
 
 from tests.property.master.promises import edits, releases
+from tests.property.master.promises.checker import View
 from tests.property.master.promises.deploys import Deploys
 from tests.property.master.promises.files import HOSTS, PASSWORD, STAGING_HOST, STATS_HOST, TASKS, File
 from tests.property.master.promises.judge import REFUSED
@@ -25,7 +26,7 @@ class Owner:
         # The fields of the next release, once somebody has tried it with `run`.
         self._tried_release = dict[str, object]()
         self._in_maintenance = False
-        # Whether the last rollback with data was killed.
+        # Whether the last rollback was killed.
         self._was_cut_off = False
         # The exit code of each task's last run.
         self._exit_codes = dict[str, int]()
@@ -183,14 +184,25 @@ class Owner:
         await self.check("start", start := await self.type("start", may_be_killed=False))
         self.blame("stop and start", releases.after_stop_and_start(stop, start, self.namespace))
 
+    def _check_landing(self, operation, outcome, targets):
+        """One of the targets must fit. A rollback that was killed may have stopped services, which the next starts."""
+        is_resumed = self._was_cut_off and not all(View(outcome.states[0], self.namespace).numbers.values())
+        if not is_resumed:
+            complaints = (list(releases.after_rollback(outcome, self.namespace, each)) for each in targets)
+            self.blame(operation, min(complaints, key=len))
+        self._was_cut_off = outcome.was_killed or (is_resumed and not outcome.has_succeeded)
+
     async def roll_back(self, deploy=None):
         operation, worked = "a rollback with --to" if deploy else "a rollback", self._view().works()
         targets = [deploy.after] if deploy else self.deploys.targets()
         outcome = await self.type(f"up --rollback {f'--to {deploy.number} ' if deploy else ''}-d")
         await self.check(operation, outcome)
-        self.blame(
-            operation, min((list(releases.after_rollback(outcome, self.namespace, each)) for each in targets), key=len)
+        # A release cannot come back without the database under the name that it knows.
+        hosts = {each["web"].variables["DATABASE_HOST"] for each in targets if each and "web" in each}
+        may_refuse = outcome.says(REFUSED) and any(
+            not self._view().get("Service", host) for host in filter(None, hosts)
         )
+        self._check_landing(operation, outcome, [None] if may_refuse else targets)
         if worked and outcome.has_succeeded and self._view().works():
             self.check_sites(operation, outcome)
 
@@ -202,12 +214,7 @@ class Owner:
         if not outcome.says(REFUSED):
             self._judge.give_up_rows(self.namespace)
         await self.check(operation, outcome)
-        may_refuse = not must_work and outcome.says(REFUSED)
-        # A rollback that was killed may have stopped the services, and the next one starts them.
-        if not self._was_cut_off:
-            target = None if may_refuse else deploy.after
-            self.blame(operation, releases.after_rollback(outcome, self.namespace, target))
-        self._was_cut_off = outcome.was_killed or (self._was_cut_off and not outcome.has_succeeded)
+        self._check_landing(operation, outcome, [None if outcome.says(REFUSED) and not must_work else deploy.after])
         self.deploys.check_rows(operation, outcome, self.namespace, deploy)
 
     # --- other projects

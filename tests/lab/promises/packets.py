@@ -126,5 +126,6 @@ def _expected(view):
     ports = {(f"port {port}", each) for port, each in view.through_ports()}
     pods = {("its pod", each) for each in view.from_other_pods() if each.page == "the port"}
     due = {(host, each) for host, each in sites if view.visit(host) == "served"}
-    due |= {(way, each) for way, each in ports | pods if view.works()}
+    # A policy may let another tenant in, and the node still keeps it from the pod's own address.
+    due |= ports if view.works() else set()
     return sites | ports | pods, due

@@ -70,19 +70,22 @@ def exec_in_service(
     command of another user.
     """
     selection = selection_of(ctx, changes=True)
-    name, _ = selection.scope([service])
+    name, scope = selection.scope([service])
     from cli.compose.verbs import exec_command  # noqa: PLC0415 - slow
     from cli.util.local_streams import has_terminal, local_streams  # noqa: PLC0415
 
     if not (words := _command(command)):
         raise typer.BadParameter("name a command")
     asked = exec_command.Exec(service, words, user, workdir, _variables(env or (), os.environ), index, detach)
+
+    async def work(client: ProjectClient, output: TerminalOutput) -> int:
+        await exec_command.warn_of_edits(client, scope.project, service, output)
+        return await exec_command.execute(client, asked, streams, output)
+
     with contextlib.ExitStack() as stack:
         terminal = has_terminal() and not (no_tty or detach)
         streams = local_streams(stack, interactive=interactive and not detach, terminal=terminal)
-        code = selection.act(
-            name, lambda client, out: exec_command.execute(client, asked, streams, out), to_stderr=True
-        )
+        code = selection.act(name, work, to_stderr=True)
     raise typer.Exit(code)
 
 

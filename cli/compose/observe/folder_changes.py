@@ -146,7 +146,7 @@ async def plan_updates(
             text = f"changes to {folder.shown} on this computer do not reach the volume {claim}: {reason}"
             sent_now = await _baseline(folder, sent, is_new=is_new) if folder.choice == Kind.DATA else sent
             update = Update(claim, folder.path, sent_now if folder.choice == Kind.DATA or not is_new else None)
-            if not is_new and _starts_afresh(claim, converted, state) and await _has_edits(folder, sent_now):
+            if not is_new and _starts_afresh(claim, converted, state) and await has_edits(folder, sent_now):
                 way_out = f"--mount {folder.shown}={FOLLOW} sends them, and --mount {folder.shown}=data goes on without"
                 text = f"{text}. A new volume would be set up with the old files. {way_out}"
                 notes.append(Note("", "volumes", text, Weight.BLOCKS))
@@ -192,7 +192,7 @@ def _starts_afresh(claim: str, converted: ConvertedProject, state: State) -> boo
     return any(claim in own and not all(one.startswith(COPY_PREFIX) for one in own - state.filled) for own in mounted)
 
 
-async def _has_edits(folder: DataFolder, sent: Sent | None) -> bool:
+async def has_edits(folder: DataFolder, sent: Sent | None) -> bool:
     """Return whether a folder that its claim follows has files that were added or changed since the last deploy."""
     with suppress(NotFollowingError, OSError):
         if sent is not None and sent.checkout:
@@ -211,7 +211,7 @@ async def _plan(
         if is_new and await asyncio.to_thread(_has_files, folder.path):
             text = f"with --no-data, the volume {claim} starts without the files of {folder.shown}; {advice}"
             return Update(claim, folder.path, None), [text]
-        if not is_new and folder.choice != Kind.DATA and await _has_edits(folder, sent):
+        if not is_new and folder.choice != Kind.DATA and await has_edits(folder, sent):
             raise NotFollowingError(f"--no-data holds them back; {advice}")
         if is_new or sent is None:
             return Update(claim, folder.path, None), []

@@ -14,6 +14,7 @@ from cli.compose.cluster.objects import (
     references,
     selected_by,
     service_of,
+    services_of,
 )
 from cli.compose.cluster.state import State
 from cli.compose.convert.conversion import ConvertedProject
@@ -68,18 +69,22 @@ def removals(converted: ConvertedProject, state: State, renamed: Collection[str]
     return result
 
 
-def mounted_at_binds(converted: ConvertedProject, workloads: Iterable[Document]) -> dict[tuple[str, str], ObjectName]:
-    """Return by service and mount path the ConfigMap, Secret or claim that replaces each bind mount."""
-    binds = {workload.document["metadata"]["name"]: workload.binds for workload in converted.workloads}
+def mounted_objects(workloads: Iterable[Document]) -> dict[tuple[str, str], ObjectName]:
+    """Return by service and mount path the ConfigMap, Secret or claim that is mounted there."""
     objects = {}
     for workload in workloads:
         volumes = {volume["name"]: volume for volume in workload["spec"]["template"]["spec"].get("volumes", ())}
         for container in containers_of(workload):
             for mount in container.get("volumeMounts", ()):
-                name = next(references(volumes.get(mount["name"])), None)
-                if name is not None and mount["mountPath"] in binds.get(workload["metadata"]["name"], ()):
+                if (name := next(references(volumes.get(mount["name"])), None)) is not None:
                     objects[container["name"], mount["mountPath"]] = name
     return objects
+
+
+def mounted_at_binds(converted: ConvertedProject, workloads: Iterable[Document]) -> dict[tuple[str, str], ObjectName]:
+    """Return those of the `mounted_objects` that replace a bind mount."""
+    binds = {service: each.binds for each in converted.workloads for service in services_of(each.document)}
+    return {mount: name for mount, name in mounted_objects(workloads).items() if mount[1] in binds.get(mount[0], ())}
 
 
 def of_removed_services(unwanted: Sequence[ObjectName], converted: ConvertedProject, state: State) -> list[ObjectName]:

@@ -11,6 +11,7 @@ import re
 import secrets
 import shlex
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -21,6 +22,7 @@ from cli.compose.cluster.objects import RESOURCES, ProjectClient
 from cli.compose.mounted import Kind, locations_of
 from cli.compose.ownership import Document
 from cli.compose.verbs.containers import Container, containers, newest_containers, outdated_pods, replicas
+from cli.shared.reporting import warning
 from kybern.api.errors import StatusError
 from kybern.client import remote_command
 from kybern.client.interface import PatchType
@@ -30,6 +32,7 @@ from kybern.errors import UserError
 from kybern.formatting import several
 
 if TYPE_CHECKING:
+    from cli.compose.load.project import Project
     from cli.compose.verbs.run_command import Output
 
 # A script that prints the container's UID:GID, its /etc/passwd, a line with a colon, and its /etc/group.
@@ -172,6 +175,21 @@ async def captured(client: ProjectClient, target: Container, command: Sequence[s
     streams = Streams(lambda data: said.extend(data[: max(0, _MAX_CAPTURED_BYTES - len(said))]), lambda _: None)
     code = await _run(client, target, command, streams)
     return code, said.decode(errors="replace")
+
+
+async def warn_of_edits(client: ProjectClient, project: Project | None, service: str, output: Output) -> None:
+    """Warn if a command in a service's container would not see the edits of its mounted files."""
+    definition = project.services.get(service, {}) if project else {}
+    has_binds = any(mount.get("type") == "bind" for mount in (definition.get("volumes") or {}).values())
+    if project is None or not (has_binds or definition.get("configs") or definition.get("secrets")):
+        return
+    from cli.compose.observe.edited_files import edited_paths  # noqa: PLC0415 - slow
+
+    # The command must also run for a user who may not read Secrets, and beside a file that cannot be applied.
+    with suppress(UserError, StatusError):
+        if paths := await edited_paths(client, project, naming.label(service)):
+            text = f"{service} does not see your edits of {several(paths)} before `kybern compose up -d {service}`"
+            output.line(warning(text))
 
 
 async def execute(client: ProjectClient, asked: Exec, streams: Streams, output: Output) -> int:

@@ -33,7 +33,7 @@ from cli.compose.verbs.containers import containers, replicas
 from cli.compose.verbs.local_paths import LocalPath
 from cli.shared import writers
 from cli.shared.reporting import Notice, Unchanged, warning
-from cli.shared.retrying import RetryingClient
+from cli.shared.retrying import RetryingClient, is_transient
 from cli.shared.waiting import HOPELESS, until
 from kybern.api.errors import StatusError
 from kybern.api.records.compose import finished_pods
@@ -294,7 +294,7 @@ async def run_once(
                 raise UserError(f"--volume with a path of this computer needs `sh` in the image of {run.service}")
             await copies.send()
 
-    is_over = False
+    deletes = True
     try:
         if not await _run_gated(client, pod, create, start, streams, output):
             await run_without_gate(client, pod, create, streams, output)
@@ -302,10 +302,18 @@ async def run_once(
         if copies.paths:
             await started(client, name, local_paths.AFTER, output.progress)
             await copies.fetch()
-        is_over = True
+        deletes = run.remove
+    except StatusError as error:
+        # As under Docker, a lost connection does not end the command, which may be in the middle of a migration.
+        deletes = not is_transient(error)
+        if not deletes and await client.find(("Pod", name)) is not None:
+            problem = f"the connection to {name} is lost. Its command goes on, without further input"
+            hint = f"`kybern compose ps -a` shows its exit code, and `kybern compose logs {run.service}` its output"
+            raise UserError(problem, hint) from error
+        raise
     finally:
-        # The pod of an interrupted command is always deleted, so that the command does not continue unseen.
-        if run.remove or not is_over:
+        # The pod of an interrupted command is deleted, so that the command does not continue unseen.
+        if deletes:
             await writers.delete_pod(client.api, client.namespace, name)
     return name, code
 

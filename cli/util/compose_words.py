@@ -23,7 +23,7 @@ _OF_PORTS = re.compile(r"(?P<service>.+)-(?:published|localhost|any-port)")
 # Objects that come and go with a service, and that its file does not name.
 _ROUTINE = re.compile(
     r"(?:(?:secret|configmap|networkpolicy|service)/|persistentvolumeclaim/files-)(?P<name>\S+) "
-    r"(?:would be )?(?:created|removed|unchanged)"
+    r"(?:would be )?(?:created|removed|unchanged)(?: \(.*\))?"
 )
 # The masters' findings speak of pods and nodes. Only phrases are replaced, because `node` may be a service's name.
 _PHRASES = {

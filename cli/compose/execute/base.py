@@ -19,7 +19,7 @@ from cli.compose.cluster.objects import ProjectClient
 from cli.compose.cluster.rollout import Rollout
 from cli.compose.images.docker_builds import Uploads
 from cli.compose.notes import Note, Output
-from cli.shared.reporting import Detail, Unchanged, warning
+from cli.shared.reporting import Detail, Unchanged
 
 # The most operations that run concurrently. The lock is confirmed only between waves, so a wave must be short.
 _MAX_WAVE = 128
@@ -48,7 +48,7 @@ class Context:
     @property
     def rollout(self) -> Rollout:
         """A `Rollout` that waits with this context's timeout, and reports to its output."""
-        return Rollout(self.client, self.timeout, self.output.progress, lambda text: self.output.line(warning(text)))
+        return Rollout(self.client, self.timeout, self.output.progress, self.output.line)
 
 
 class Effect(Enum):
@@ -56,8 +56,9 @@ class Effect(Enum):
 
     # The operation changes objects, pods or data, which makes its plan a deploy.
     CHANGE = auto()
-    # The operation only maintains the project's own records, backups and images, or prepares a later change (as
-    # `BridgePorts` does). It does not make its plan a deploy.
+    # The operation makes a backup or names an image. It does not make its plan a deploy, but a dry run shows it.
+    PREPARE = auto()
+    # The operation only maintains the project's own records, or smooths a later change (as `BridgePorts` does).
     RECORD = auto()
     WAIT = auto()
     REPORT = auto()
@@ -79,7 +80,7 @@ class Operation(ABC):
         """Carry out the operation. Raises UserError and StatusError."""
 
     def details(self) -> Sequence[str]:
-        """Return further lines for a dry run."""
+        """Return further lines for a dry run with --verbose."""
         return ()
 
     def summary(self) -> str:
@@ -147,11 +148,12 @@ class Plan:
                 yield some
 
     def describe(self) -> Iterator[str]:
-        """Yield the lines of a dry run."""
+        """Yield the lines of a dry run. Waits, records and the fields of objects are only `Detail`s."""
         for operation in self.operations:
             line = operation.describe()
-            if not isinstance(line, Unchanged | Detail):
-                yield f"{line} ({operation.cause})" if operation.cause else line
-                yield from (f"    {detail}" for detail in operation.details())
-        if all(operation.effect in (Effect.WAIT, Effect.REPORT) for operation in self.operations):
+            if not (operation.effect is Effect.REPORT and isinstance(line, Unchanged | Detail)):
+                kind = Detail if operation.effect in (Effect.RECORD, Effect.WAIT) else type(line)
+                yield kind(f"{line} ({operation.cause})" if operation.cause else line)
+                yield from (Detail(f"    {detail}") for detail in operation.details())
+        if not any(operation.effect in (Effect.CHANGE, Effect.PREPARE) for operation in self.operations):
             yield "Nothing would change."

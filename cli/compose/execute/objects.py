@@ -9,11 +9,11 @@ from typing import Literal
 
 from cli.compose.cluster import saved_records
 from cli.compose.cluster.foreign_content import foreign_content
-from cli.compose.cluster.objects import RESOURCES, ObjectName, ProjectClient, format_name, name_of
+from cli.compose.cluster.objects import RESOURCES, WORKLOADS, ObjectName, ProjectClient, format_name, name_of
 from cli.compose.execute.base import Context, Effect, Operation
 from cli.compose.mounted import Record
 from cli.compose.observe.added_by_hand import Protection
-from cli.compose.observe.difference import Difference
+from cli.compose.observe.difference import Difference, compose_keys
 from cli.compose.observe.dry_runs import Action, Step
 from cli.compose.ownership import Document
 from cli.shared.reporting import Detail, warning
@@ -43,7 +43,14 @@ class Apply(Operation):
         return self.peers if self.step.action is Action.CREATE else ""
 
     def describe(self) -> str:
-        return f"{format_name(name_of(self.document))} would be {self.step.action}"
+        name, spec = name_of(self.document), self.document.get("spec", {})
+        if name[0] == "Service" and "type" in spec:
+            ports = several([f"{port['port']}/{port['protocol'].lower()}" for port in spec["ports"]], _MAX_FIELDS)
+            return f"{format_name(name)} would be {ports}"
+        line = f"{format_name(name)} would be {self.step.action}"
+        if name[0] in WORKLOADS and (keys := compose_keys(self.step.details)):
+            line += f": {', '.join(keys)}"
+        return Detail(line) if self.is_detail or name[0] == "Namespace" else line
 
     def details(self) -> Sequence[str]:
         return self.step.details

@@ -54,7 +54,7 @@ class BackUpParent(Operation):
     parent: Parent
     # Whether this is a rename's last backup. A write after it would be lost, so no pod may still write to the claims.
     is_final: bool = False
-    effect = Effect.RECORD
+    effect = Effect.PREPARE
 
     def describe(self) -> str:
         return f"in {self.parent}, {', '.join(self.parent.claims)} would be backed up"

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import difflib
 import json
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from cli.compose import naming
@@ -18,6 +19,12 @@ _MAX_VALUE_LENGTH = 100
 _IDENTIFIERS = ("mountPath", "name")
 # A variable gets another key with each value.
 _KEY_OF_VARIABLE = ".valueFrom.secretKeyRef.key"
+# By a field of a workload, the key of a Compose file from which it comes.
+_COMPOSE_KEYS = {
+    "image": "image", "command": "entrypoint", "args": "command", "env": "environment", "ports": "ports",
+    "volumes": "volumes", "volumeMounts": "volumes", "readinessProbe": "healthcheck", "replicas": "replicas",
+}  # fmt: skip
+_FIELD = re.compile(r"(?:spec\.|containers\[[^]]*\]\.)?(\w+)")
 
 
 class Difference(str):
@@ -34,6 +41,14 @@ class Difference(str):
 def differences(old: Document, new: Document) -> list[str]:
     """Return a line for each field that differs. The status, and metadata that the cluster writes, are ignored."""
     return list(_compare(_content(old), _content(new), "", hidden=new["kind"] == "Secret"))
+
+
+def compose_keys(lines: Iterable[str]) -> list[str]:
+    """Return the keys of a Compose file that differ, given a workload's `differences`."""
+    # The digest of the files and variables changes along with the fields that name them.
+    fields = [each.field for each in lines if isinstance(each, Difference) and not each.field.endswith(naming.CONTENTS)]
+    keys = {_COMPOSE_KEYS.get(match[1], "") for match in map(_FIELD.match, fields) if match}
+    return [*sorted(keys - {""}), *(["other settings"] if "" in keys and len(keys) > 1 else [])]
 
 
 def _content(document: Document) -> dict[str, Any]:

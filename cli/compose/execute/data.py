@@ -32,7 +32,7 @@ class BackUp(Operation):
     is_required: bool
     # Whether the update is a repair that must not wait long. The backup is then given up after `Context.timeout`.
     is_urgent: bool = False
-    effect = Effect.RECORD
+    effect = Effect.PREPARE
 
     def describe(self) -> str:
         return f"{_volumes(self.claims)} would be backed up"

@@ -57,7 +57,7 @@ class NameImages(Operation):
     """Moves the tags to the images that were uploaded."""
 
     names: Sequence[str]
-    effect = Effect.RECORD
+    effect = Effect.PREPARE
 
     def describe(self) -> str:
         images = ", ".join(f"image/{name}" for name in self.names)

@@ -42,8 +42,8 @@ from kybern.api.records.ingress.ingress_order import is_guarded, width
 from kybern.claims.users import has_ended
 
 _CAUSES = {
-    Action.CREATE: "it is missing",
-    Action.CHANGE: "it differs",
+    Action.CREATE: "",
+    Action.CHANGE: "",
     Action.REPLACE: "it cannot be changed in place",
     Action.RUN_AGAIN: "it has ended",
     Action.RECREATE: "the command asks for new pods",

@@ -109,7 +109,7 @@ def test_an_update_and_its_repetition(shop):
         "the backups would be recorded (for --rollback)",
         "this apply would be recorded (for --rollback)",
         "db would have to start (web depends on that)",
-        "deployment/web would be changed (it differs)",
+        "deployment/web would be changed",
         "the project's mounts and images would be recorded (the services have them now)",
         "db, web would have to be healthy (a failure would be undone)",
         "the apply would count as a success (for --rollback)",

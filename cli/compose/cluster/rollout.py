@@ -22,6 +22,7 @@ from cli.compose.cluster import newest
 from cli.compose.cluster.objects import ObjectName, ProjectClient, format_name, name_of
 from cli.compose.ownership import Document
 from cli.shared import waiting, writers
+from cli.shared.reporting import Notice, warning
 from kybern import reasons, struct
 from kybern.api.errors import StatusError
 from kybern.api.records.compose import finished_pods
@@ -45,7 +46,7 @@ _PATIENCE: Mapping[str, float] = {
     reasons.CRASHES: 90.0,
     reasons.OUT_OF_MEMORY: 90.0,
 }
-# Any other cause may still pass, so it does not end a wait. The user is told of it after this many seconds.
+# Any other cause may still pass, so it does not end a wait. After this many seconds, a wait says what it is for.
 _QUIET_WAIT = 15.0
 # Returns what a workload lacks, or "", given all objects that a wait watches.
 _Problem = Callable[[Document, Sequence[Document]], str]
@@ -146,9 +147,9 @@ class Rollout:
         client: ProjectClient,
         timeout: float,
         show: Callable[[str], object],
-        warn: Callable[[str], object] = lambda _: None,
+        tell: Callable[[str], object] = lambda _: None,
     ) -> None:
-        self._warn = warn
+        self._tell = tell
         self._client = client
         self._timeout = timeout
         self._show = show
@@ -176,7 +177,7 @@ class Rollout:
         now = asyncio.get_running_loop().time
         began = explained = now()
         first_seen: dict[tuple[ObjectName, str], float] = {}
-        told = set[ObjectName]()
+        told = set[tuple[ObjectName, bool]]()
         watched = [self._client.watching_all(kind) for kind in sorted(kinds)]
         look = partial(self._problems, names, watched, problem_of)
 
@@ -190,14 +191,16 @@ class Rollout:
                 explained = now()
                 explanations = await explain_all(self._client, problems)
                 for name, problem in problems.items():
-                    if (finding := _cause_in(explanations[name])) is None:
-                        continue
-                    lasted = now() - first_seen.setdefault((name, finding.reason), now())
-                    if lasted > _PATIENCE.get(finding.reason, math.inf):
-                        raise await self._error(name, problem)
-                    if now() - began > _QUIET_WAIT and name not in told:
-                        told.add(name)
-                        self._warn(f"{name[1]} {problem}, and this waits up to {self._timeout:g} s. {finding.cause}")
+                    if finding := _cause_in(explanations[name]):
+                        lasted = now() - first_seen.setdefault((name, finding.reason), now())
+                        if lasted > _PATIENCE.get(finding.reason, math.inf):
+                            raise await self._error(name, problem)
+                    # A database fails its health check while it starts, which is no cause for a warning.
+                    cause = finding.cause if finding and finding.reason != reasons.READINESS_PROBE_FAILS else ""
+                    if now() - began > _QUIET_WAIT and (name, bool(cause)) not in told:
+                        told.add((name, bool(cause)))
+                        text = f"waiting up to {self._timeout:g} s for {name[1]}, which {problem} yet"
+                        self._tell(warning(f"{text}. {cause}") if cause else Notice(text))
             return False
 
         async def require_time(problems: Mapping[ObjectName, str]) -> None:

@@ -48,7 +48,11 @@ def test_a_wait_fails_with_the_cause_and_early_if_that_is_final(reason: reasons.
 
     api: Any = SimpleNamespace(list=listed, get=why, stream=watch)
     client = ProjectClient(api, "shop", "shop")
+    lines: list[str] = []
     with pytest.raises(RolloutError) as raised:
-        run_virtual(Rollout(client, 30, len).wait([("Deployment", "api")], steady_for=5))
+        run_virtual(Rollout(client, 30, len, lines.append).wait([("Deployment", "api")], steady_for=5))
+    # A database that is starting gets no warning.
+    is_long = reason == reasons.READINESS_PROBE_FAILS
+    assert lines == ["waiting up to 30 s for api, which is not healthy yet"] * is_long
     assert str(raised.value) == message
     assert raised.value.finding == finding

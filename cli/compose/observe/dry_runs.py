@@ -32,6 +32,7 @@ from cli.compose.cluster.state import State
 from cli.compose.convert.conversion import ConvertedProject
 from cli.compose.images import cluster_images
 from cli.compose.notes import Note, Weight
+from cli.compose.observe import prerequisites
 from cli.compose.observe.difference import differences
 from cli.compose.observe.in_place import as_stored, is_in_place
 from cli.compose.observe.leftovers import mounted_at_binds
@@ -120,7 +121,9 @@ async def try_out(
             steps[name_of(document)] = replace(outcome, details=files.get(name_of(document), outcome.details))
         else:
             notes.append(Note("", format_name(name_of(document)), outcome, Weight.BLOCKS))
-    return steps, notes
+    changed = (each for each in manifests if each["kind"] in WORKLOADS and name_of(each) in steps)
+    changed = (each for each in changed if steps[name_of(each)].changes)
+    return steps, [*notes, *await prerequisites.missing(client, converted, state, changed)]
 
 
 def _is_settled(document: Document, state: State) -> bool:

@@ -68,8 +68,7 @@ async def obstacles(
     )
     missing = new_claims(converted, state.claims) - {copy.claim for copy in copies}
     if not any(note.weight is Weight.BLOCKS for note in about_volumes):
-        weight = Weight.BLOCKS if not state.workloads else Weight.DIFFERENCE
-        about_volumes += [_awaited(c, converted, weight) for c in sorted(missing) if (CLAIM, c) in converted.external]
+        about_volumes += [_awaited(c, converted) for c in sorted(missing) if (CLAIM, c) in converted.external]
     is_new_project = not (state.workloads or state.claims or (state.saved or state.record).parent)
     if is_new_project and new_claims(converted, ()):
         about_volumes += lookalikes(await _listed(client, "ConfigMap", labels=_RECORDS) or (), converted)
@@ -146,11 +145,11 @@ def _split(name: str, claim: str, holder: Holder, *, allowed: bool) -> Note:
     return Note("", f"volumes.{name}", f"{text}. {way_out}", Weight.BLOCKS)
 
 
-def _awaited(claim: str, converted: ConvertedProject, weight: Weight) -> Note:
-    """Return the note that an external volume does not exist."""
+def _awaited(claim: str, converted: ConvertedProject) -> Note:
+    """Return the blocker that an external volume does not exist."""
     command = f"kybern volume import {claim_argument(converted.namespace, claim)} FOLDER"
     text = f"it is external and does not exist, so its services would wait. Remove `external`, or run `{command}`"
-    return Note("", f"volumes.{converted.names.get(claim, claim)}", text, weight)
+    return Note("", f"volumes.{converted.names.get(claim, claim)}", text, Weight.BLOCKS)
 
 
 def _data_of_nodes(converted: ConvertedProject, state: State) -> list[Note]:

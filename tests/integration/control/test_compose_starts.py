@@ -3,6 +3,7 @@
 import pytest
 
 from cli.compose.cluster import rollout
+from cli.compose.convert.service.config_objects import content_object
 from cli.compose.verbs import exec_command
 from cli.compose.verbs.containers import containers, newest_containers
 from cli.compose.verbs.up import ApplyOptions
@@ -57,5 +58,31 @@ async def test_a_long_wait_names_its_cause(shop, monkeypatch):
     shop.world.agents.waits["a"] = NEVER
     with pytest.raises(UserError, match="db has not started after 5 s"):
         await shop.apply("", options=ApplyOptions(timeout=5))
-    (line,) = (each for each in shop.said.splitlines() if "waits up to 5 s" in each)
+    (line,) = (each for each in shop.said.splitlines() if each.startswith("warning: waiting up to 5 s for db"))
     assert "image" in line
+
+
+@pytest.mark.parametrize(
+    ("service", "rest"),
+    [
+        ("secrets: [token]", "secrets: {token: {external: true}}"),
+        ("secrets: [token]", "secrets: {token: {file: absent}}"),
+        ("configs: [token]", "configs: {token: {external: true}}"),
+        ("volumes: ['token:/data']", "volumes: {token: {external: true}}"),
+        ("runtime: token", ""),
+    ],
+)
+async def test_a_service_that_cannot_start_stops_the_deploy_before_any_change(shop, service, rest):
+    await shop.apply("restart: always")
+    before = shop.read(DEPLOYMENTS, "db")["spec"]
+    with pytest.raises(UserError, match=r"(?s)nothing was changed.*In the way:\n[^\n]*token"):
+        await shop.apply(f"restart: always, {service}", rest, ApplyOptions(timeout=2))
+    assert shop.read(DEPLOYMENTS, "db")["spec"] == before
+
+
+async def test_an_external_secret_that_exists_is_no_obstacle(shop):
+    await shop.apply("restart: always")
+    secret = content_object("Secret", "token", {"token": b"hush"})
+    await shop.client.apply(secret, force=False, manager="kubectl")
+    await shop.apply("restart: always, secrets: [token]", "secrets: {token: {external: true}}")
+    assert "deployment/db changed" in shop.said

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from cli.compose.convert.service.pod_builder import ProjectBuilder
-from cli.compose.notes import DataNote
+from cli.compose.notes import Blocker, DataNote
 from kybern.api.helpers.volume_binding import SAME_NODE_AS
 from kybern.claims import users
 from kybern.document import Document
@@ -62,9 +62,16 @@ def _share_constraints(building: ProjectBuilder, members: Sequence[Document]) ->
     requirements = list({repr(each): each for pod in pods for each in _requirements(pod)}.values())
     needed = {*selectors, *((each["key"], *each["values"]) for each in requirements if each["operator"] == "In")}
     if len({key for key, *_ in needed}) < len(needed):
+        text = "it shares volumes with a service for other nodes, which needs a class that all nodes can reach"
+        is_impossible = any(
+            one[0] == other[0] and {*one[1:]}.isdisjoint(other[1:]) for one in needed for other in needed
+        )
+        # A claim that exists may have a default class that all nodes reach. `plan/guards/placement.py` knows that.
+        is_new = set.union(*map(claims_of, members)).isdisjoint(building.settings.mounted.present)
         for member in members:
-            text = "it shares volumes with a service for other nodes, which needs a class that all nodes can reach"
-            building.notes.add(member["metadata"]["name"], "volumes", text)
+            building.notes.add(
+                member["metadata"]["name"], "volumes", Blocker(text) if is_impossible and is_new else text
+            )
         return
     for pod in pods:
         if selectors:

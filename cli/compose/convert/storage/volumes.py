@@ -357,8 +357,7 @@ def _source(pod: PodBuilder, name: str, part: str, kind: str) -> _Source:
     if contents is None and (contents := content_of(stored, key)) is not None:
         building.notes.add("", f"{part}.{name}", f"{missing}; the {kind} keeps the contents that it has in the cluster")
     if contents is None:
-        text = f"{missing}; its services wait until an `up` brings it, with `file:` or `environment:`"
-        building.notes.add("", f"{part}.{name}", text)
+        building.notes.add("", f"{part}.{name}", missing)
         return _Source(label, key, None)
     building.add_object(content_object(kind, label, {key: contents}))
     return _Source(label, key, contents, is_inline=file is None, status=status)

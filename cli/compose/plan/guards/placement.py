@@ -52,8 +52,11 @@ def notes(state: State, changed: Sequence[Document], servers: Servers, *, force:
             blocks = not force and (runs or asks_for_the_impossible)
             yield Note(name, obstacle.field, obstacle.text, Weight.BLOCKS if blocks else Weight.DATA)
         elif servers.nodes and (text := _lack_of_servers(workload, servers, is_update=runs)):
-            # The running pods are not stopped, so there is no outage, and the note does not block.
-            yield Note(name, _PLACEMENT, text, Weight.DATA)
+            # A server that is lost or takes no pods may come back, and no running pod is stopped meanwhile.
+            blocks = not force and all(
+                takes_pods(node, pod) for node in servers.nodes if matches_node_affinity(pod, node)
+            )
+            yield Note(name, _PLACEMENT, text, Weight.BLOCKS if blocks else Weight.DATA)
 
 
 def _needs_new_pods(workload: Document, present: Document) -> bool:
@@ -63,14 +66,14 @@ def _needs_new_pods(workload: Document, present: Document) -> bool:
 
 
 def _lack_of_servers(workload: Document, servers: Servers, *, is_update: bool) -> str:
-    """Return a warning if each replica needs a node of its own and there are too few nodes. Otherwise return ""."""
+    """Return the problem if each replica needs a node of its own and there are too few nodes. Otherwise return ""."""
     pod, replicas = pod_of(workload), replicas_of(workload) or 0
     if "podAntiAffinity" not in (pod.spec.affinity or {}):
         return ""
     count = sum(matches_node_affinity(pod, node) and takes_pods(node, pod) for node in servers.nodes)
     fact = f"each of its {replicas} replicas needs a server of its own, and {count} can run it"
     if replicas > count:
-        return f"{fact}, so the others do not start"
+        return f"{fact}, so the others do not start. Lower `replicas`"
     rolling = workload["spec"].get("strategy", {}).get("rollingUpdate", {})
     if is_update and replicas == count and rolling.get("maxUnavailable") == 0:
         return f"{fact}, so with `order: start-first` this update never begins. Write `order: stop-first`"

@@ -10,6 +10,7 @@ _ABOUT_KUBERNETES = {
     "observe/dry_runs.py": "an administrator's storage class",
     "observe/exposure.py": "hosts that an administrator reserves, or that another tenant has",
     "observe/other_projects.py": "networks that an administrator shares",
+    "observe/prerequisites.py": "a Secret or ConfigMap that the file declares external",
     "observe/renamed_policies.py": "a NetworkPolicy that was made by hand",
     "plan/guards/port_protections.py": "a Service with additions by hand",
     "plan/deletions.py": "a volume that no apply has created",

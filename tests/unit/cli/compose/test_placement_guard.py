@@ -120,11 +120,14 @@ def test_a_global_service_is_updated_on_a_cordoned_server():
     assert judge(service() | {"kind": "DaemonSet"}, service(), nodes=[node("n1", cordoned=True)]) == []
 
 
-def test_more_replicas_than_servers_get_a_note():
-    (note,) = judge(replicas(3))
+@pytest.mark.parametrize(("ready", "weight"), [("True", Weight.BLOCKS), ("Unknown", Weight.DATA)])
+def test_more_replicas_than_servers_stop_the_apply_unless_a_server_is_lost(ready, weight):
+    (note,) = judge(replicas(3), nodes=[node("n1"), node("n2", ready=ready)])
     assert "the others do not start" in note.text
+    assert note.weight is weight
 
 
-def test_an_update_that_starts_first_on_full_servers_gets_a_note():
+def test_an_update_that_starts_first_on_full_servers_stops_the_apply():
     (note,) = judge(replicas(2, strategy={"rollingUpdate": {"maxUnavailable": 0}}), replicas(2))
     assert "this update never begins" in note.text
+    assert note.weight is Weight.BLOCKS

@@ -27,7 +27,7 @@ from cli.compose.observe.claim_sources import plan_copies, volumes_left_behind
 from cli.compose.plan.guards.claim_changes import judge
 from kybern.api.helpers.volume_binding import SAME_NODE_AS, StorageObject
 from kybern.claims.whereabouts import Facts
-from tests.unit.cli.compose.converted import converted, service
+from tests.unit.cli.compose.converted import converted, service, texts
 from tests.unit.cli.compose.projects import claims, fake_docker, project, write
 
 COPY = "a read-only copy"
@@ -379,3 +379,10 @@ def test_a_volume_that_keeps_a_replicated_one_from_failing_over_is_reported(tmp_
     text = "services: {db: {image: a, volumes: ['db:/db', /b]}}\nvolumes: {db: {x-kybern: {class: replicated}}}"
     assert any("cannot fail over" in note.text for note in converted(tmp_path, text).notes)
     assert not converted(tmp_path, text.replace(", /b", "")).notes
+
+
+@pytest.mark.parametrize(("server", "blocks"), [("n1", False), ("n2", True)])
+def test_services_on_two_servers_cannot_share_a_new_volume(tmp_path: Path, server: str, blocks: bool) -> None:
+    service = "{image: a, volumes: ['data:/data'], deploy: {placement: {constraints: [node.hostname == %s]}}}"
+    result = converted(tmp_path, f"services: {{a: {service % 'n1'}, b: {service % server}}}\nvolumes: {{data: }}")
+    assert any("for other nodes" in text for text in texts(result, Weight.BLOCKS)) == blocks

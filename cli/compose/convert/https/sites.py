@@ -46,6 +46,8 @@ class _Labelled:
     notes: Notes = field(default_factory=Notes)
     # The services whose labels keep some requests out, or may do so.
     restricted: set[str] = field(default_factory=set)
+    # Those among them with a restriction that `routes` may lack.
+    unclear: set[str] = field(default_factory=set)
 
     @property
     def origins(self) -> list[tuple[str, str]]:
@@ -70,9 +72,10 @@ def plan(
         routes = site_keys.routes(project, choices, files)
         _require_clear_restrictions(routes)
         behind = {network_owner(project, route.service) for route in routes}
-        for route in routes:
-            if route.service in labelled.restricted:
-                raise route.error(f"{route.host} would be a way around what its labels restrict; name the host there")
+        guarded = [
+            each for route in routes if route.service in labelled.restricted for each in _as_labelled(route, labelled)
+        ]
+        routes = [route for route in routes if route.service not in labelled.restricted]
         replaced: list[str] = []
         if _uses_labels(project, labelled, choices, behind, notes):
             for error in labelled.errors:
@@ -84,6 +87,7 @@ def plan(
             _require_no_way_around(routes, labelled.routes)
             notes.entries += labelled.notes.entries
             routes, replaced = [*routes, *labelled.routes], labelled.proxies
+        routes += guarded
         if routes and (holder := _own_proxy(project, {*behind, *replaced})):
             raise routes[0].error(f"the Ingress proxy needs the ports 80 and 443, and {holder} publishes one of them")
         routes = merge_routes(
@@ -119,6 +123,14 @@ def _served(routes: Sequence[Route], settings: ConvertOptions, notes: Notes) -> 
             yield route
 
 
+def _as_labelled(route: Route, labelled: _Labelled) -> list[Route]:
+    """Return the routes for a host that `--https` adds to a service: the paths and restrictions of its labels."""
+    if route.field != "--https" or route.service in labelled.unclear:
+        raise route.error(f"{route.host} would be a way around what its labels restrict; name the host there")
+    own = (each for each in labelled.routes if each.service == route.service)
+    return [replace(each, field=route.field, host=route.host, port=route.port or each.port) for each in own]
+
+
 def _read_labels(project: Project, notes: Notes) -> _Labelled:
     proxies = label_proxies.find(project)
     labelled = _Labelled(proxies.services)
@@ -142,11 +154,12 @@ def _read_labels(project: Project, notes: Notes) -> _Labelled:
     for service, keys in traefik.unread.items():
         notes.add(service, "labels", f"{keys[0]} has no effect: only the HTTP routers of Traefik 2 and 3 are converted")
         if any("auth" in key or "list" in key for key in keys):
-            labelled.restricted.add(service)
+            labelled.unclear.add(service)
     if labelled.origins:
         labelled.errors += proxies.errors
-    labelled.restricted |= {error.service for error in labelled.errors}
-    labelled.restricted |= {route.service for route in labelled.routes if route.access.restricted or proxies.errors}
+    labelled.unclear |= {error.service for error in labelled.errors}
+    labelled.unclear |= {route.service for route in labelled.routes if proxies.errors}
+    labelled.restricted = labelled.unclear | {route.service for route in labelled.routes if route.access.restricted}
     return labelled
 
 

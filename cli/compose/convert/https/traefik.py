@@ -11,12 +11,13 @@ converted.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from cli.compose.convert.https import traefik_middlewares, traefik_rules
 from cli.compose.convert.https.routes import Access, Route, RouteError, port_number
 from cli.compose.notes import Notes, Remark
+from kybern.api.records.ingress.ingress_annotations import COMPRESS, RESPONSE_HEADERS
 from kybern.api.syntax import ip
 
 # The entry points that are assumed to be ports 80 and 443 when the file does not define any.
@@ -29,16 +30,13 @@ _ROUTER_KEYS = re.compile(
 )
 # Options of middlewares that make no difference to the service, or that the Ingress proxy has anyway.
 _HARMLESS = re.compile(
-    r"(compress|retry|redirectscheme)(\..*)?|basicauth\.(realm|removeheader)|stripprefix\.forceslash"
+    r"(compress|retry|redirectscheme)(\..*)?|headers\.forcestsheader|basicauth\.(realm|removeheader)"
+    r"|stripprefix\.forceslash"
     r"|headers\.(ssl(redirect|host)|(customrequestheaders|sslproxyheaders)\.x-forwarded-proto)"
 )
-_RESPONSE_HEADERS = re.compile(
-    r"headers\.(customresponseheaders|sts|forcests|accesscontrol|addvary|browserxss|content|frame|customframe"
-    r"|referrer|permissions|feature).*"
-)
+_CORS = re.compile(r"headers\.(accesscontrol|addvary).*")
 _PROTOCOLS = {"http": "HTTP", "https": "HTTPS", "h2c": "GRPC"}
 _MAX_MIDDLEWARES = 100
-_ON = ("true", "1", "t")
 
 
 @dataclass
@@ -65,7 +63,7 @@ class TraefikLabels:
         self.unread: dict[str, list[str]] = {}
         for service, written in labels.items():
             own = {key.lower(): value for key, value in written.items() if key.lower().startswith("traefik.")}
-            if own.get("traefik.enable", str(by_default)).lower() not in _ON:
+            if own.get("traefik.enable", str(by_default)).lower() not in traefik_middlewares.ON:
                 continue
             for key, value in own.items():
                 if match := _LABEL.fullmatch(key):
@@ -91,7 +89,7 @@ class TraefikLabels:
         options = router.options
         middlewares = self._middlewares(options.get("middlewares", ""))
         listed = {name.lower() for name in _items(options.get("entrypoints", ""))}
-        tls = any(key.startswith("tls.") for key in options) or options.get("tls", "").lower() in _ON
+        tls = any(key.startswith("tls.") for key in options) or options.get("tls", "").lower() in traefik_middlewares.ON
         tls |= any("secure" in name or "https" in name for name in listed)
         redirects = [key for key, _ in middlewares if key.startswith("redirectscheme")]
         if redirects and len(redirects) == len(middlewares) and listed and not tls:
@@ -112,6 +110,7 @@ class TraefikLabels:
         service, port, protocol = self._backend(router)
         limit, login = _take(middlewares, "ratelimit"), _take(middlewares, "forwardauth")
         access = Access(login=traefik_middlewares.login(login) if login else None)
+        responses = self._responses(service, middlewares)
         routes = []
         for match in traefik_rules.parse(rule):
             route = Route(
@@ -126,11 +125,24 @@ class TraefikLabels:
                 https_only=tls or bool(redirects),
                 backend_protocol=protocol,
                 priority=int(priority) or len(rule),
+                annotations=responses,
             )
             for key, value in middlewares:
                 route = self._with_middleware(route, key, value)
             routes.append(route)
         return routes
+
+    def _responses(self, service: str, middlewares: Sequence[tuple[str, str]]) -> dict[str, str]:
+        """Return the annotations for the middlewares that add headers to responses, or compress them."""
+        compresses = any(
+            key.startswith("compress") and (key, value) != ("compress", "false") for key, value in middlewares
+        )
+        try:
+            headers = traefik_middlewares.response_headers(middlewares)
+        except ValueError as error:
+            self._notes.add(service, "labels", f"Traefik's response headers are not added: {error}")
+            headers = ""
+        return {key: text for key, text in ((RESPONSE_HEADERS, headers), (COMPRESS, "true" * compresses)) if text}
 
     def _find(self, kind: str, reference: str) -> _Definition:
         name = reference.lower().removesuffix("@docker").removesuffix("@swarm")
@@ -188,12 +200,10 @@ class TraefikLabels:
             return replace(route, access=replace(route.access, ranges=items))
         if key == "stripprefix.prefixes" and route.path in items and not route.exact and not route.strips_path:
             return replace(route, strips_path=route.path != "/")
-        if _RESPONSE_HEADERS.fullmatch(key):
-            self._notes.add(route.service, "labels", f"Traefik's response headers are not added{_instead('headers')}")
-        elif not _HARMLESS.fullmatch(key):
+        if _CORS.fullmatch(key):
+            self._notes.add(route.service, "labels", f"Traefik's CORS headers are not added{_instead('cors')}")
+        elif not _HARMLESS.fullmatch(key) and not traefik_middlewares.is_response_header(key):
             raise ValueError(f"the middleware option {key} may restrict access, and cannot be converted")
-        elif key.startswith("compress"):
-            self._notes.add(route.service, "labels", Remark(f"responses are not compressed{_instead('compress')}"))
         return route
 
 

@@ -9,11 +9,13 @@ from typing import Any
 import pytest
 
 from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.https_choices import HttpsChoices, Site
+from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.errors import ComposeError
 from cli.compose.notes import Weight
 from kybern.api.records.compose import docker_network
-from kybern.api.records.ingress.ingress_annotations import NGINX
-from tests.unit.cli.compose.converted import converted, service
+from kybern.api.records.ingress.ingress_annotations import COMPRESS, NGINX, RESPONSE_HEADERS, headers_in
+from tests.unit.cli.compose.converted import converted, of_kind, service
 
 USER = "ann:{SHA}" + "a" * 27 + "="
 HOST = "routers.a.rule=Host(`a.test`)"
@@ -189,3 +191,30 @@ def test_forwardauth_asks_the_projects_service(tmp_path: Path) -> None:
     assert annotations[f"{NGINX}auth-response-headers"] == "Remote-User,Remote-Name"
     assert annotations["kybern.io/auth-redirects"] == "true"
     assert 9091 in [port["port"] for port in by_name["Service", "log-in"]["spec"]["ports"]]
+
+
+def test_response_headers_of_traefik_become_those_of_the_site(tmp_path: Path) -> None:
+    first = ("stsSeconds=60", "stsPreload=true", "frameDeny=true", "contentTypeNosniff=false", "referrerPolicy=origin")
+    second = ("referrerPolicy=no-referrer", "customResponseHeaders.Server=", "customResponseHeaders.X-Team=a")
+    options = [*(f"middlewares.m.headers.{each}" for each in first), *(f"middlewares.n.headers.{e}" for e in second)]
+    result = project(tmp_path, labels(HOST, "routers.a.middlewares=m,n,z", "middlewares.z.compress=true", *options))
+    annotations = of_kind(result, "Ingress")["a.test"]["metadata"]["annotations"]
+    assert headers_in(annotations[RESPONSE_HEADERS]) == {
+        "strict-transport-security": "max-age=60; preload",
+        "x-frame-options": "DENY",
+        "referrer-policy": "origin",
+        "server": "",
+        "x-team": "a",
+    }
+    assert annotations[COMPRESS] == "true"
+    assert not result.notes
+
+
+def test_a_further_host_gets_the_restrictions_of_the_labels(tmp_path: Path) -> None:
+    def with_host(*texts: str) -> ConvertedProject:
+        text = json.dumps({"services": {"app": {"image": "a", "expose": [3000], **labels(*texts)}}})
+        return converted(tmp_path, text, ConvertOptions(https=HttpsChoices(sites=(Site("app", "copy.test"),))))
+
+    served = routes(with_host(HOST, ADMIN, PASSWORD, "routers.b.middlewares=m"))
+    assert [line for line in served if "copy" in line] == ["copy.test/admin 3000 auth-type", "copy.test/ 3000"]
+    assert "a way around" in blockers(with_host(HOST, ADMIN, "routers.b.middlewares=auth@file"))

@@ -43,6 +43,18 @@ class User(Frozen):
         """Whether a pod may write to the claim at present."""
         return self.writes and self.pods > 0
 
+    @property
+    def program(self) -> str:
+        """The result of `program_of` for the container."""
+        return program_of(self.image, self.container)
+
+
+def program_of(image: str, container: str) -> str:
+    """Return a container's image without its tag. Built images are named after their services, so they count as one."""
+    folder, _, last = image.partition("@")[0].rpartition("/")
+    name = last.partition(":")[0]
+    return folder if folder.startswith("localhost/") and name == container else f"{folder}/{name}"
+
 
 def users_in(documents: Sequence[_Document], claims: Iterable[str]) -> list[User]:
     """Return the mounts of claims in workloads and pods. Each document needs its `kind`.

@@ -123,6 +123,8 @@ def _service(mounted: Mounted, project: Project, old_name: str, new_name: str) -
 def _volume(mounted: Mounted, project: Project, old: str, new: str) -> Mounted:
     """Assign the claim of `old`, which is a volume, a folder or a claim, to the file's volume `new`."""
     claim, claims = _claim_of(mounted, project, old), claim_names.of_volumes(project, mounted)
+    # In `db=db`, the first word is a claim, since giving a volume its own claim would change nothing.
+    claim = old if old == new and old in mounted.claims else claim
     # The rename has been done already: an earlier deploy with this option removed the old name from the record.
     if not claim and claims[new] in mounted.claims and claims[new] not in claim_names.spellings(project, new):
         return mounted

@@ -65,3 +65,13 @@ async def test_what_was_copied_is_remembered_without_the_namespace(shop: Shop, m
     await shop.apply(*service, ApplyOptions(with_data=False))
     records = [each for each in shop.world.client.all(resources.CONFIG_MAPS) if "mounts.json" in each.get("data", ())]
     assert [each["metadata"]["namespace"] for each in records] == ["shop"]
+
+
+async def test_a_volume_that_gets_a_name_can_keep_its_claim(shop: Shop) -> None:
+    service, named = "volumes: ['rows:/rows']", "volumes: {rows: {name: older}}"
+    await shop.apply(service, "volumes: {rows: }", ApplyOptions(wait=True))
+    with pytest.raises(UserError, match="--rename rows=rows keeps the data"):
+        await shop.apply(service, named)
+    await shop.apply(service, named, ApplyOptions(renames={"rows": "rows"}))
+    await shop.apply(service, named)
+    assert shop.claims() == {"/rows": "rows"}

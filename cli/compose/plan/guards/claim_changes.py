@@ -234,7 +234,7 @@ def _successor(change: _Change, old: User, remaining: Sequence[User]) -> _Succes
     known = {*change.mounted.services, *(user.container for user in remaining)}
     for user in change.after:
         is_new = user.container not in known and not locate(change.facts, user.claim).users
-        if is_new and user.path == old.path and _program(user) == _program(old):
+        if is_new and user.path == old.path and user.program == old.program:
             volume = _volume_rename(change, old.claim, user)
             return _Successor(user, f"{old.container}={user.container}" + (f" --rename {volume}" if volume else ""))
     return None
@@ -287,14 +287,7 @@ def _volume_rename(change: _Change, claim: str, new: User) -> str:
     converted = change.converted
     names = [key for key, each in converted.volumes.items() if each == new.claim]
     names += [folder.shown for each, folder in converted.folders.items() if each == new.claim]
-    return f"{claim}={names[0]}" if names and names[0] != claim else ""
-
-
-def _program(user: User) -> str:
-    """Return a mount's image without its tag. Built images are named after their services, so they all count as one."""
-    folder, _, last = user.image.partition("@")[0].rpartition("/")
-    name = last.partition(":")[0]
-    return folder if folder.startswith("localhost/") and name == user.container else f"{folder}/{name}"
+    return f"{claim}={names[0]}" if names else ""
 
 
 # --- further writers
@@ -338,7 +331,7 @@ def _second_writers(change: _Change) -> Iterator[Note]:
             is_declared = claim in converted.shared_volumes or (
                 consent.no_data and claim not in converted.volumes.values()
             )
-            is_rival = bool(other.project) or _program(user) == _program(other)
+            is_rival = bool(other.project) or user.program == other.program
             way_out = f"Stop that first, or use another namespace; {share}"
             yield _note(user.container, text, way_out, allowed=is_declared or not is_rival or claim in consent.share)
     for user in change.after:

@@ -474,11 +474,12 @@ def test_clients_that_name_no_version_cannot_read_the_record(cluster: Cluster) -
         read_as_released()
 
 
-def test_no_rename_to_the_same_name_is_advised(cluster: Cluster) -> None:
+def test_a_rename_gives_a_volume_the_claim_that_has_its_key(cluster: Cluster) -> None:
     cluster.apply({"db": "new:/d"}, "new: ")
     cluster.store(Record(volumes={"db": "shop_new"}))
-    with pytest.raises(StoppedError, match=r"left behind\. --leave-behind new "):
+    with pytest.raises(StoppedError, match="--rename new=new keeps the data"):
         cluster.apply({"db": "new:/d"}, "new: ")
+    cluster.apply({"db": "new:/d"}, "new: ", "new=new")
 
 
 def test_a_copy_that_has_failed_is_made_again(cluster: Cluster) -> None:

@@ -8,9 +8,9 @@ gain would open a page unnoticed:
 - If a URL led to the workload before, that URL is its only rival. One host name of a service may be public and another
   protected, since the program can tell them apart.
 - The rivals of a new URL are the same path on the workload's other hosts, and all URLs that led to the same page.
-- If all sites of one workload end while another is new or gets its first site, the second may be the first under a new
-  name, or a proxy in front of it. So the ended sites are its rivals. Likewise, a rule that takes over a part of a host
-  from another workload has that workload's site as a rival.
+- If all sites of one workload end while another is new or gets its first site, the second may be a proxy that takes
+  over its host, or the same program under a new name. So the ended sites are its rivals. Likewise, a rule that takes
+  over a part of a host from another workload has that workload's site as a rival.
 - Otherwise a new workload has no gains, because nobody was kept from it before.
 """
 
@@ -107,6 +107,7 @@ def compare(
         if not _sites(known) and (_sites(ways) or not predecessors):
             taken = {each.workload for way in _sites(ways) for each in by_address[way.url]}.intersection(ended)
             gone = [each for each in ended if renamed.get(each, each) not in later]
+            gone = [each for each in gone if old.programs_of(each) & new.programs_of(name)]
             replaced = [way for other in sorted(taken) or gone for way in _sites(earlier[other])]
         ending = [way for way in known if way.address and (way.url or way.address) not in served]
         site_ports = _site_ports(known, ways)

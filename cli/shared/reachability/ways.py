@@ -22,7 +22,7 @@ from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.records.ingress.ingress_order import plain_start, wildcard_of
 from kybern.api.types.acme import BUDGET_FACTOR
 from kybern.api.types.ingresses import RESERVED_HOSTS
-from kybern.claims.users import claims_of
+from kybern.claims.users import claims_of, program_of
 
 _Document = Mapping[str, Any]
 
@@ -139,6 +139,11 @@ class Namespace:
             return same
         claims = set(claims_of(_pod_spec(workload)))
         return [old for old, each in self.workloads.items() if claims.intersection(claims_of(_pod_spec(each)))]
+
+    def programs_of(self, name: str) -> set[str]:
+        """Return the programs that a workload's containers run, whatever their versions."""
+        containers = _pod_spec(self.workloads[name]).get("containers", ())
+        return {program_of(each.get("image", ""), each.get("name", "")) for each in containers}
 
     def ways_in(self, urls: Collection[Url]) -> dict[str, list[Way]]:
         """Return the ways in, by workload. For sites, each host of `urls` is tried with each path of `urls`."""

@@ -157,3 +157,16 @@ def test_a_restore_withholds_the_site_of_a_workload_that_still_has_its_service()
 
 def test_a_restore_brings_back_the_site_of_a_workload_that_was_lost_with_its_service():
     assert harms([*WEB, site()], []) == {}
+
+
+@pytest.mark.parametrize(("image", "gains"), [("tool:2", 1), ("blog:1", 0)])
+def test_a_new_site_has_the_restrictions_of_a_removed_one_as_rivals_only_with_its_program(image, gains):
+    def served(name, image, ingress):
+        containers = [{"name": name, "image": image}]
+        return [
+            workload(name, containers=containers),
+            document("Service", "web", {**WEB[1]["spec"], "selector": {"app": name}}),
+            ingress,
+        ]
+
+    assert len(find_gains(served("old", "tool:1", LOCKED), served("new", image, site("blog.test")))) == gains

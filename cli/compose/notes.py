@@ -146,7 +146,6 @@ SERVICE: Mapping[str, str] = {
     "cpu_percent": "only for Windows containers; use `cpus`",
     "cpu_rt_period": _HOST,
     "cpu_rt_runtime": _HOST,
-    "cpuset": f"{_HOST}; `cpus` limits how much it gets",
     "credential_spec": "only for Windows containers",
     "device_cgroup_rules": _HOST,
     "external_links": "put both services on an external network",

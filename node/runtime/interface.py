@@ -148,6 +148,8 @@ class ProcessLimits:
     ulimits: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     # Zero is no limit.
     max_pids: int = 0
+    # The processors that the container may use, such as `0-2,5`. Empty is all.
+    cpuset: str = ""
 
 
 @dataclass(frozen=True, slots=True)

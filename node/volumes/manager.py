@@ -260,7 +260,8 @@ class VolumeManager:
             empty = volume.empty_dir
             group = pod.spec.security_context.fs_group
             if empty.medium == "Memory" and volume.name in request.tmpfs:
-                size = tmpfs_size(pod.spec, empty, self._memory_bytes)
+                # Without a size, it has the kernel's, as under Docker. Its pages count towards the memory limit anyway.
+                size = tmpfs_size(pod.spec, empty, self._memory_bytes) if empty.size_limit else None
                 await self._blocking(lambda: self._tmpfs(path, size, request.tmpfs[volume.name]))
             else:
                 await self._blocking(lambda: self._empty_dir(path, pod.spec, empty, group))

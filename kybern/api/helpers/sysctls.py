@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 
 # The sysctls that Docker sets in a container with its own network, so that low ports and ping need no root. Docker's
-# range of groups is wider, but the kernel refuses that range on a node that runs in a user namespace.
+# range of groups is wider, but the kernel refuses that range in a user namespace. So other nodes widen it themselves.
 DOCKER_SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": "0 65535"}
 # Sysctls that affect only the pod, with the minor version of Kubernetes 1 from which Pod Security allows each.
 SAFE_SINCE: Mapping[str, int] = {
@@ -25,6 +25,7 @@ SAFE_SINCE: Mapping[str, int] = {
     "net.ipv4.tcp_notsent_lowat": 37,
     "net.ipv4.tcp_slow_start_after_idle": 37,
 }
+DOMAINNAME = "kernel.domainname"
 NETWORK = "net"
 IPC = "ipc"
 

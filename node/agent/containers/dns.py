@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+from kybern.api.records.compose import docker_extras, like_docker
 from kybern.api.types import Pod
 from kybern.config.models import Cluster
 from node.agent.state.failures import ActionError
@@ -122,7 +123,10 @@ def hosts_of(pod: Pod, cluster: Cluster, hostname: str, address: str, host_file:
     if pod.spec.host_network:
         lines = ["# Kubernetes-managed hosts file (host network).", *host_file.rstrip("\n").splitlines()]
     else:
-        full = _fqdn(pod, hostname, cluster)
+        domain = (
+            docker_extras.of_annotations(pod.metadata.annotations).domainname if like_docker.is_requested(pod) else ""
+        )
+        full = f"{hostname}.{domain}" if domain else _fqdn(pod, hostname, cluster)
         lines = [
             "# Kubernetes-managed hosts file.",
             "127.0.0.1\tlocalhost",

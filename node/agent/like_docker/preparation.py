@@ -21,7 +21,7 @@ from kybern.api.types.pods import VolumeMount
 from kybern.images.platforms import unable_to_run
 from node.agent.containers.config import absolute
 from node.agent.context import NodeContext
-from node.agent.like_docker import emulation, grants, image_config, init, mounted_files, users
+from node.agent.like_docker import emulation, grants, image_config, init, mounted_files, sandbox, users
 from node.agent.nodestatus import machine_info
 from node.agent.prober import image_check
 from node.agent.state.failures import ActionError, ConfigError
@@ -64,17 +64,22 @@ class Prepared:
     mounts: Sequence[Mount] = ()
     first_process: init.Init | None = None
     closes_exec_pipes: bool = False
+    extras: docker_extras.ContainerExtras = field(default_factory=docker_extras.ContainerExtras)
 
     def apply(self, config: ContainerConfig) -> ContainerConfig:
         """The configuration with what a spec cannot say."""
-        groups = tuple(dict.fromkeys((*config.security.supplemental_groups, *self.groups)))
+        own = (group for group in config.security.supplemental_groups if group not in self.extras.foreign_groups)
+        groups = tuple(dict.fromkeys((*own, *self.groups)))
+        limits = (
+            replace(self.limits or ProcessLimits(), cpuset=self.extras.cpuset) if self.extras.cpuset else self.limits
+        )
         if self.first_process is not None:
             config = self.first_process.apply(config)
         return replace(
             config.with_paths(self.mounts, ()) if self.mounts else config,
             devices=[*config.devices, *self.devices],
             security=replace(config.security, supplemental_groups=groups),
-            process_limits=self.limits,
+            process_limits=limits,
             closes_exec_pipes=self.closes_exec_pipes,
             labels={**config.labels, **self.labels},
         )
@@ -90,12 +95,17 @@ class Preparer:
         self._filled: set[tuple[str, str]] = set()
 
     async def for_sandbox(self, config: SandboxConfig) -> SandboxConfig:
-        """A sandbox that does not stand in for an init if the containers can get their own.
+        """A sandbox with Docker's sysctls, which does not stand in for an init if the containers can get their own.
 
         Raises:
             ConfigError: when the request is not valid.
         """
-        if not self._extras().init or not self._request().containers or self._reader() is None:
+        extras = self._extras()
+        if not self._request().containers or self._reader() is None:
+            return config
+        if await self._node.blocking(sandbox.has_all_ids):
+            config = sandbox.with_sysctls(config, extras.domainname)
+        if not extras.init:
             return config
         program = await self._node.blocking(init.find_program)
         return config if program is None else replace(config, share_process_namespace=False)
@@ -190,7 +200,8 @@ class Preparer:
         omitted = _omitted(unmounted, unfilled)
         await self._set_attributes(spec, volumes, reader, image)
         prepared = Prepared(spec, volumes, ids.groups, devices, limits, labels, omitted, await self._marker())
-        return await self._with_init(replace(prepared, closes_exec_pipes=True), config)
+        extras = self._extras().containers.get(spec.name, prepared.extras)
+        return await self._with_init(replace(prepared, closes_exec_pipes=True, extras=extras), config)
 
     async def _with_init(self, prepared: Prepared, image: image_config.ImageConfig) -> Prepared:
         if prepared.spec.name not in self._extras().init:

@@ -113,3 +113,5 @@ def _add_limits(spec: dict[str, Any], limits: ProcessLimits) -> None:
     spec["process"]["rlimits"] = list(rlimits.values())
     if limits.max_pids:
         spec["linux"].setdefault("resources", {})["pids"] = {"limit": limits.max_pids}
+    if limits.cpuset:
+        spec["linux"].setdefault("resources", {}).setdefault("cpu", {})["cpus"] = limits.cpuset

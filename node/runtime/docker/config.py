@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from kybern.api.helpers.sysctls import DOMAINNAME
 from kybern.host import crun
 from node.runtime import cdi, trial
 from node.runtime.confinement import MASKED_PATHS, READ_ONLY_PATHS, capabilities
@@ -148,6 +149,8 @@ def sandbox_body(
         "Entrypoint": [PAUSE_COMMAND],
         # The host's own name is used with its network: the engine refuses both together.
         "Hostname": "" if HOST_NETWORK in shared else config.hostname,
+        # Each container has its own UTS namespace, and takes both names from here.
+        "Domainname": config.sysctls.get(DOMAINNAME, ""),
         "NetworkDisabled": HOST_NETWORK not in shared,
         "Labels": labels,
         "HostConfig": host,
@@ -259,6 +262,7 @@ def _host_config(
     if (process := config.process_limits) is not None:
         host["Ulimits"] = [{"Name": name, "Soft": soft, "Hard": hard} for name, (soft, hard) in process.ulimits.items()]
         host["PidsLimit"] = process.max_pids
+        host |= {"CpusetCpus": process.cpuset} if process.cpuset else {}
     if cdi_devices := cdi.requested(config):
         host["DeviceRequests"] = [{"Driver": "cdi", "DeviceIDs": cdi_devices}]
     if security.privileged:

@@ -35,21 +35,10 @@
   kybern: It follows from the memory that the service reserves.
   line: 'sees\.oom-score:'
 
-- subject: '`cpuset`'
-  compose: The container runs on those processors.
-  kybern: It runs on all. The apply says so.
-  line: 'sees\.processors:'
-  service: cpuset
-
 - subject: '`mac_address`'
   compose: As written.
   kybern: It follows from the pod's address. The apply says so.
   line: 'sees\.mac: "" !='
-
-- subject: '`domainname`'
-  compose: It sets the NIS domain name.
-  kybern: It is not set. The apply says so.
-  line: 'sees\.domainname: "" !='
 
 - subject: Files outside of volumes
   compose: They outlive a crash, until the container is recreated.
@@ -66,7 +55,7 @@
 - subject: A new volume or folder for which the image has no files
   compose: Only root may write to it.
   kybern: Every user may.
-  line: 'sees\.(data|seeded)\.(mode: "2?777 0:\d+" != "755 0:0"|runs: "[\d ]+" != "")'
+  line: 'sees\.(data|seeded)\.(mode: "777 0:0" != "755 0:0"|runs: "[\d ]+" != "")'
 
 - subject: A mounted file without `:ro`, a config or a secret
   compose: The service can write to the file. It can also change its own copy of a config or secret that has no `file:`.
@@ -92,11 +81,6 @@
   compose: It runs only when Compose starts the container.
   kybern: It runs at every start.
   line: '^(crash|edit|again)\.\w+\.hook: "ran" != ""'
-
-- subject: Ping without privileges
-  compose: Every group may.
-  kybern: The groups up to 65535 may.
-  line: 'ping_group_range: "0 65535" !='
 
 - subject: Names with `network_mode` `host` or `none`
   compose: Such a service resolves no service's name, and its own name does not resolve.
@@ -142,13 +126,6 @@
   line: '^(crash|edit|again)\.\w+\.(reaches\..*: "yes"|resolver: "Name") != ""'
   service: '"service:'
 
-- subject: 'Numeric groups and `/dev/shm` with `network_mode: service:`'
-  compose: Each container has its own.
-  kybern: They belong to the pod, so both services have them.
-  line: '\.(sees\.groups: ".*[123]000.*" !=|mode: "\d+ \d+:[12]000" !=|hook: "ran" !=)'
-  service: '"service:|"NAME": "alpha"'
-  project: '"service:'
-
 - subject: An edit of a dependency
   compose: Services with `links`, `volumes_from` or `depends_on.restart` start again too.
   kybern: They keep running, and the dependency keeps its address.
@@ -157,22 +134,10 @@
   service: '^(?!.*EXIT).*("links"|volumes_from|"restart": true)'
   diverges: true
 
-- subject: A numeric `user`
-  compose: It changes no file's group.
-  kybern: Its group, or else a further group with its own number, owns the mounted files.
-  line: 'sees\.(groups: "0 1000" != "0"|.*\.mode: "(\d+ \d+):[12]000" != "\2:\d+")'
-  service: '"user": "1000'
-
 - subject: The mode of a `tmpfs`
   compose: Older versions of runc take the mode of the folder beneath it, which after a crash is 755.
   kybern: As written, or 1777.
   line: 'sees\.scratch\.(mode: "\d+ 0:0" != "755 0:0"|runs: "\d" != "")'
-
-- subject: A `tmpfs` without a size, with a memory limit
-  compose: It shows half of the host's memory as its size.
-  kybern: It shows the limit.
-  line: 'scratch\.options: "(.*) size=65536k" != "\1"'
-  service: 'mem_limit|"memory": "64M"'
 
 - subject: '`cp` for a service that has no container'
   compose: It fails.

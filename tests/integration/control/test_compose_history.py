@@ -32,7 +32,7 @@ def typed(shop, capsys):
     async def type_line(line, version=0, code=0):
         web = {
             "image": f"web:{version}",
-            "cpuset": "0",
+            "cgroup": "host",
             "environment": dict.fromkeys(["PASSWORD", "X"], f"hush{version}"),
         }
         if version:
@@ -53,10 +53,10 @@ def commit_in(folder):
 
 
 async def test_deploys_are_listed_without_values_and_a_rollback_names_one(shop, typed):
-    assert "cpuset" in (await typed("up --wait", 1)).err
+    assert "cgroup" in (await typed("up --wait", 1)).err
     commit = commit_in(shop.folder)
     assert await typed("up -d", 2) == ("web: variables: PASSWORD changes, X changes\nweb changed\n", "")
-    assert "cpuset" in (await typed("up -d --all-notes")).err
+    assert "cgroup" in (await typed("up -d --all-notes")).err
     await typed("up -d", 3)
     assert "it can name 1, 2, 3" in (await typed("up --rollback --to 9", code=1)).err
     await typed("up --rollback --to 1")

@@ -32,6 +32,8 @@ from cli.compose.load.interpolation import env_file, value_of
 from cli.compose.notes import Blocker
 from kybern import linux
 from kybern.api.helpers import sysctls
+from kybern.api.records.compose import docker_extras
+from kybern.api.records.compose.docker_extras import ContainerExtras
 from kybern.api.records.compose.like_docker import HealthOptions
 from kybern.api.syntax import names
 from kybern.api.wellknown import LABEL_ARCH, LABEL_OS
@@ -220,9 +222,18 @@ def _user(pod: PodBuilder) -> None:
     if not (user := pod.fields.text("user")):
         return
     pod.request = one_off.run_as(pod.container, pod.request, user)
-    if "runAsUser" in (context := pod.container["securityContext"]):
-        # `fsGroup` lets the user read mounted secrets with a restrictive mode, and write to a CSI driver's new volume.
+    # Stored (0.6.0): it gave a numeric user an `fsGroup`, through which alone the service may reach its volumes.
+    if "runAsUser" in (context := pod.container["securityContext"]) and _has_had_fs_group(pod):
         pod.spec.setdefault("securityContext", {})["fsGroup"] = context.get("runAsGroup", context["runAsUser"])
+
+
+def _has_had_fs_group(pod: PodBuilder) -> bool:
+    settings = pod.building.settings
+    names = {pod.label, *(old for old, new in settings.mounted.renamed.items() if new == pod.label)}
+    earlier = (*settings.applied.values(), *settings.last_manifests.values(), *settings.parents_workloads)
+    specs = (each["spec"]["template"]["spec"] for each in earlier if "template" in each.get("spec", ()))
+    grouped = (spec for spec in specs if "fsGroup" in spec.get("securityContext", ()))
+    return any(container["name"] in names for spec in grouped for container in spec["containers"])
 
 
 def _resources(pod: PodBuilder) -> None:
@@ -237,6 +248,7 @@ def _resources(pod: PodBuilder) -> None:
         cpus = quota / (period or _DEFAULT_PERIOD)
     _amounts(limits, cpus, fields.size("mem_limit"))
     _amounts(requests, None, fields.size("mem_reservation"))
+    pod.extras = ContainerExtras(_matching(pod, "cpuset", docker_extras.CPUSET, "numbers of processors such as 0-2,5"))
     if fields.take("cpu_shares") is not None:
         pod.note("cpu_shares", "request CPU with `deploy.resources.reservations.cpus`")
     deploy = fields.section("deploy")
@@ -262,6 +274,12 @@ def _resources(pod: PodBuilder) -> None:
     requirements = {"limits": limits | extended, "requests": requests | extended}
     if any(requirements.values()):
         pod.container["resources"] = {k: v for k, v in requirements.items() if v}
+
+
+def _matching(pod: PodBuilder, key: str, pattern: str, expected: str) -> str:
+    if (text := pod.fields.text(key) or "") and not re.fullmatch(pattern, text):
+        raise pod.fields.wrong(key, text, expected)
+    return text
 
 
 def _amounts(target: dict[str, str], cpus: float | None, memory: int | None) -> None:
@@ -379,8 +397,7 @@ def _hosts(pod: PodBuilder) -> None:
 
 
 def _hostname(pod: PodBuilder) -> None:
-    if pod.fields.text("domainname"):
-        pod.note("domainname", "write the whole name into `hostname:`")
+    pod.domainname = _matching(pod, "domainname", docker_extras.DOMAINNAME, "a name such as example.org")
     host = pod.fields.text("hostname")
     if not host:
         return

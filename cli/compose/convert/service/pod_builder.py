@@ -21,7 +21,7 @@ from cli.compose.load.fields import Fields
 from cli.compose.load.project import Project
 from cli.compose.mounted import Mounted
 from cli.compose.notes import Blocker, Notes, Remark
-from kybern.api.records.compose.docker_extras import FileAttributes, Owner
+from kybern.api.records.compose.docker_extras import ContainerExtras, FileAttributes, Owner
 from kybern.api.records.compose.image_facts import ImageFacts
 from kybern.api.records.compose.like_docker import ContainerRequest, DevicePermissions, TmpfsOptions
 from kybern.api.syntax import names
@@ -132,6 +132,8 @@ class PodBuilder:
     has_init: bool = False
     # The container's owner for mounted files that are private to the user of the checkout. None if there are none.
     checkout_owner: Owner | None = None
+    extras: ContainerExtras = field(default_factory=ContainerExtras)
+    domainname: str = ""
     # The mount paths of the service's own anonymous volumes.
     anonymous: list[str] = field(default_factory=list)
     # The services with `network_mode: service:` for this one, which run as further containers in its pod.

@@ -11,11 +11,12 @@ from collections.abc import Mapping
 from typing import Literal
 
 from cli.compose import naming, notes
-from cli.compose.convert.service import anonymous, workload
+from cli.compose.convert.service import anonymous, tmpfs, workload
 from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.errors import ComposeError
 from kybern.api.records.backups.volume_transfers import HOOK_CONTAINER
 from kybern.api.records.compose.docker_network import DOCKER_DNS
+from kybern.struct import replace
 
 # By service, the services that it waits for, each with its condition.
 Conditions = dict[str, dict[str, str]]
@@ -75,7 +76,17 @@ def join(pods: Mapping[str, PodBuilder], hosts: Mapping[str, str], conditions: C
             waits = {host_name: _STARTED, **conditions[name]}.items()
             guest.ask(after={pods[n].label: _state(c) for n, c in waits if hosts.get(n, n) == host_name})
             _move(guest, host)
+    for host_name in hosts.values():
+        _keep_groups_apart(pods[host_name])
     return _between_pods(pods, hosts, conditions)
+
+
+def _keep_groups_apart(host: PodBuilder) -> None:
+    """Have the node leave each container only its own numeric groups, which Kubernetes has only for the whole pod."""
+    of_pod = host.spec.get("securityContext", {}).get("supplementalGroups", ())
+    for pod in (host, *host.guests):
+        own = {int(group) for group in map(str, pod.definition.get("group_add") or ()) if group.isdecimal()}
+        pod.extras = replace(pod.extras, foreign_groups=tuple(group for group in of_pod if group not in own))
 
 
 def _state(condition: str) -> Literal["started", "ready"]:
@@ -87,6 +98,8 @@ def _move(guest: PodBuilder, host: PodBuilder) -> None:
     anonymous.add_claims(guest, 1)
     guest.building.notes.leftovers(guest.service, guest.fields, notes.SERVICE)
     guest.remark("network_mode", f"it is a container in the pod of {host.service}; a change to either replaces both")
+    if not guest.definition.get("ipc"):
+        tmpfs.keep_shared_memory_apart(guest)
     _move_volumes(guest, host)
     _move_settings(guest, host)
     host.guests.append(guest)

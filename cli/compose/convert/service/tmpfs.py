@@ -34,6 +34,12 @@ def mount(pod: PodBuilder, target: str, fields: Fields, *, read_only: bool) -> N
     _mount(pod, target, fields.size("size"), TmpfsOptions(mode=_mode(fields)), read_only=read_only)
 
 
+def keep_shared_memory_apart(pod: PodBuilder) -> None:
+    """Give a container its own /dev/shm, of Docker's size, unless it mounts one. Otherwise it would get its pod's."""
+    if all(each["mountPath"] != _SHARED_MEMORY for each in pod.container.get("volumeMounts", ())):
+        _mount(pod, _SHARED_MEMORY, 64 << 20, TmpfsOptions(), read_only=False)
+
+
 def _mount(pod: PodBuilder, path: str, size: int | None, options: TmpfsOptions, *, read_only: bool) -> None:
     name = pod.unused_volume_name(f"tmp-{naming.label(path, 40)}")
     volume = {"emptyDir": {"medium": "Memory", **({"sizeLimit": quantity(size)} if size else {})}}

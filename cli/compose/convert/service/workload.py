@@ -235,7 +235,9 @@ def _template(pod: PodBuilder) -> Document:
 def _extras(pod: PodBuilder) -> docker_extras.Extras:
     services = (pod, *pod.guests)
     owners = {each.label: each.checkout_owner for each in services if each.checkout_owner is not None}
-    return docker_extras.Extras(pod.files, tuple(each.label for each in services if each.has_init), owners)
+    containers = {each.label: each.extras for each in services if each.extras != docker_extras.ContainerExtras()}
+    init = tuple(each.label for each in services if each.has_init)
+    return docker_extras.Extras(pod.files, init, owners, containers, pod.domainname)
 
 
 def _request(pod: PodBuilder) -> str:

@@ -295,16 +295,12 @@ def _attributes(
         of_file = attributes.as_applied(pod, target).get(source.key)
     result = written.over(of_file or plain)
     of_volume = FileAttributes(_FILE_MODE if written.mode is None else written.mode)
-    needs_none = of_file is None and result == of_volume
-    # A container with a numeric user has `fsGroup`, so it can read any file that has no attributes of its own.
-    is_for_group = needs_none and pod.container.get("securityContext", {}).get("runAsUser")
-    has_reader = is_for_group or written.uid is not None
-    if source.status is not None and not has_reader and attributes.loses_readers(of_file or plain, result):
+    if source.status is not None and written.uid is None and attributes.loses_readers(of_file or plain, result):
         text = f"fewer users can read {target} than under Compose, which ignores `mode` and `gid` with `file:`"
         pod.note(part, Inherited(f"{text}; if the program cannot, set `uid` to its user's number"))
         if source.status.st_mode & stat.S_IROTH and written.gid is None:
             return replace(result, owner=replace(result.owner, yields=True))
-    return None if needs_none else result
+    return None if of_file is None and result == of_volume else result
 
 
 def _id(pod: PodBuilder, entry: Fields, part: str, key: str) -> int | None:

@@ -20,6 +20,9 @@ ANNOTATION = "kybern.io/docker-extras"
 # A node that implements the annotation lists this in `status.declaredFeatures`.
 FEATURE = "KybernDockerExtras"
 
+CPUSET = r"[0-9]{1,4}(-[0-9]{1,4})?(,[0-9]{1,4}(-[0-9]{1,4})?)*"
+DOMAINNAME = r"[A-Za-z0-9_.-]{1,64}"
+
 _Id = Annotated[int, Meta(ge=0, le=MAX_ID)]
 
 
@@ -30,6 +33,15 @@ class Owner(Frozen, omit_defaults=True):
     gid: _Id = 0
     # Whether the container's user becomes the owner instead, if that user could not otherwise use the file.
     yields: bool = False
+
+
+class ContainerExtras(Frozen, rename="camel", omit_defaults=True):
+    """What Docker keeps apart for each container. It only takes away from what the pod's spec gives."""
+
+    # The processors on which the container runs, such as `0-2,5`. Without it, it runs on all.
+    cpuset: Annotated[str, Meta(pattern=rf"\A({CPUSET})?\Z", max_length=1024)] = ""
+    # Those of the pod's `supplementalGroups` that are meant for its other containers.
+    foreign_groups: tuple[_Id, ...] = ()
 
 
 class FileAttributes(Frozen, omit_defaults=True):
@@ -52,6 +64,9 @@ class Extras(Frozen, rename="camel", omit_defaults=True):
     # By container, the owner that was given to the files from the user's project folder. Nodes ignore this; later
     # deploys read it to choose the same owner again.
     checkout_owners: dict[str, Owner] = {}
+    containers: dict[str, ContainerExtras] = {}
+    # The NIS domain name, which also completes the pod's host name in /etc/hosts.
+    domainname: Annotated[str, Meta(pattern=rf"\A({DOMAINNAME})?\Z")] = ""
     # Whether a container with `inspectOnly` also reports its `ImageUser`, for which the node may read /etc/passwd.
     reports_user: bool = False
 

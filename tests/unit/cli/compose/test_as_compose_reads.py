@@ -147,7 +147,6 @@ def test_a_health_check_is_not_expanded_and_mounts_keep_their_modes(tmp_path: Pa
     ("text", "field", "harmless"),
     [
         ("command: []", "command", False),
-        ("domainname: example.com", "domainname", False),
         ("mem_swappiness: 0", "mem_swappiness", False),
         ("tmpfs: '/a:suid'", "tmpfs", False),
         ("pre_start: [{command: a}]", "pre_start", False),
@@ -188,14 +187,14 @@ def test_names_that_no_service_can_have_become_further_dns_names(tmp_path: Path)
 
 
 def test_the_comparison_finds_a_wrong_value_and_a_silent_drop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    write(tmp_path, {"compose.yaml": "services: {a: {image: x, command: [$$(B)], cpuset: '0'}}"})
+    write(tmp_path, {"compose.yaml": "services: {a: {image: x, command: [$$(B)], cgroup: host}}"})
 
     def kinds(value: str) -> set[str]:
-        model = {"name": "shop", "services": {"a": {"image": "x", "command": [value], "cpuset": "0"}}}
+        model = {"name": "shop", "services": {"a": {"image": "x", "command": [value], "cgroup": "host"}}}
         return {line.partition(":")[0] for line in compare(tmp_path, model, {}).differences}
 
     assert kinds("$(B)") == set()
     assert kinds("other") == {"value", "loader"}
     monkeypatch.setattr(variables, "escape_expansion", str)
-    monkeypatch.setattr(explanations, "SERVICE", {**explanations.SERVICE, "cpuset": ""})
+    monkeypatch.setattr(explanations, "SERVICE", {**explanations.SERVICE, "cgroup": ""})
     assert kinds("$(B)") == {"value", "dropped"}

@@ -2,10 +2,13 @@
 
 import pytest
 
+from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.notes import Weight
+from kybern.api.records.compose import docker_extras
+from kybern.api.records.compose.docker_extras import ContainerExtras
 from kybern.api.records.compose.docker_network import HOST_GATEWAY_SERVICE
 from kybern.api.records.compose.finished_pods import MAX_RESTARTS, RESTART
-from tests.unit.cli.compose.converted import converted, notes, of_kind, texts
+from tests.unit.cli.compose.converted import converted, notes, of_kind, service, texts
 
 HOME = "{image: a, network_mode: host}"
 
@@ -47,3 +50,27 @@ def test_the_host_gateway_leads_to_the_service_on_the_hosts_network(tmp_path, ot
     result = converted(tmp_path, f"services: {{{web}, {others}}}")
     assert annotations(result).get(HOST_GATEWAY_SERVICE) == target
     assert any("host-gateway" in note for note in notes(result)) is is_noted
+
+
+def test_services_that_share_a_network_keep_their_own_processors_groups_and_shared_memory(tmp_path) -> None:
+    text = """services:
+      a: {image: a, group_add: [7], cpuset: "0-1", domainname: example.org}
+      b: {image: b, group_add: [8], network_mode: "service:a"}"""
+    (workload,) = converted(tmp_path, text).workloads
+    template = workload.document["spec"]["template"]
+    extras = docker_extras.of_annotations(template["metadata"]["annotations"])
+    assert extras.containers == {"a": ContainerExtras("0-1", (8,)), "b": ContainerExtras("", (7,))}
+    assert extras.domainname == "example.org"
+    mounts = [[mount["mountPath"] for mount in each.get("volumeMounts", ())] for each in template["spec"]["containers"]]
+    assert mounts == [[], ["/dev/shm"]]
+
+
+def test_only_a_service_that_has_had_an_fs_group_keeps_it(tmp_path) -> None:
+    workload, _ = service(tmp_path, "user: '1000'")
+    context = workload["spec"]["template"]["spec"]["securityContext"]
+    assert "fsGroup" not in context
+    context["fsGroup"] = 1000
+    later, _ = service(
+        tmp_path, "user: '1000'", settings=ConvertOptions(last_manifests={("Deployment", "web"): workload})
+    )
+    assert later["spec"]["template"]["spec"]["securityContext"]["fsGroup"] == 1000

@@ -14,7 +14,7 @@ import pytest
 from kybern.api import resources
 from kybern.api.records.compose import docker_extras, image_facts, like_docker
 from kybern.api.records.compose.docker_network import REPLACING_SINCE
-from node.agent.like_docker import emulation, init
+from node.agent.like_docker import emulation, init, sandbox
 from node.agent.nodestatus import machine_info
 from node.agent.pod import draining
 from node.runtime.interface import ContainerConfig, ContainerState, Device, Mount, ProcessLimits
@@ -231,6 +231,35 @@ def test_a_request_or_an_image_that_breaks_a_rule_starts_nothing(
         main = container(volumeMounts=MOUNT, securityContext={"runAsNonRoot": True})
         ask(node, asked, main, of_pod=of_pod, volumes=[{"name": "v", "emptyDir": {}}])
         assert message in (await waiting(node))["message"]
+
+    scenario(tmp_path, steps)
+
+
+def test_a_tmpfs_without_a_size_has_that_of_the_kernel(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        main = container(volumeMounts=MOUNT, resources={"limits": {"memory": "64Mi"}})
+        ask(node, {}, main, of_pod={"tmpfs": {"v": {}}}, volumes=[{"name": "v", "emptyDir": {"medium": "Memory"}}])
+        assert "size=" not in ",".join(node.mounter.sources[await folder_at(node, "/srv")])
+
+    scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize("has_all_ids", [True, False])
+def test_processors_groups_and_the_domain_name_reach_the_runtime(tmp_path: Path, monkeypatch, has_all_ids) -> None:
+    ping = {"name": "net.ipv4.ping_group_range", "value": "0 65535"}
+    extras = {"containers": {"main": {"cpuset": "0-1", "foreignGroups": [7]}}, "domainname": "example.org"}
+    monkeypatch.setattr(sandbox, "has_all_ids", lambda: has_all_ids)
+
+    async def steps(node: Bench) -> None:
+        monkeypatch.setattr(node.runtime, "run_sandbox", run := AsyncMock(wraps=node.runtime.run_sandbox))
+        start(node, {})
+        ask(node, {}, extras=extras, securityContext={"supplementalGroups": [7, 8], "sysctls": [ping]})
+        config = await config_of(node)
+        assert (config.process_limits, config.security.supplemental_groups) == (ProcessLimits(cpuset="0-1"), (8,))
+        assert "\tp.example.org\tp\n" in (await folder_at(node, "/etc/hosts")).read_text()
+        whole = {ping["name"]: "0 2147483647", "kernel.domainname": "example.org"}
+        assert run.call_args.args[0].sysctls == (whole if has_all_ids else {ping["name"]: "0 65535"})
 
     scenario(tmp_path, steps)
 

@@ -40,10 +40,10 @@
   kybern: It follows from the pod's address. The apply says so.
   line: 'sees\.mac: "" !='
 
-- subject: Files outside of volumes
-  compose: They outlive a crash, until the container is recreated.
-  kybern: Every start begins with the image's files.
-  line: 'sees\.seeded\.runs:'
+- subject: Files outside of volumes after `stop`
+  compose: They stay until the container is recreated.
+  kybern: A stopped service is on no server, so `start` begins with the image's files. `stop` says so.
+  line: '^(?!crash\.|restart\.).*sees\.seeded\.runs:'
   service: '^(?!.*/seeded)'
 
 - subject: Anonymous volumes after `down`
@@ -71,16 +71,6 @@
   compose: It is the container's own.
   kybern: It is a stable one, unless that service has [`endpoint_mode`](../compose-networks.md#names-and-addresses) `dnsrr`.
   line: '\.two-addresses: "yes" != null'
-
-- subject: Hooks with `user`, `environment` or `working_dir`
-  compose: They run.
-  kybern: They do not run. The apply says so.
-  line: '\.hook: "" != "b /www"'
-
-- subject: '`post_start` after a crash'
-  compose: It runs only when Compose starts the container.
-  kybern: It runs at every start.
-  line: '^(crash|edit|again)\.\w+\.hook: "ran" != ""'
 
 - subject: Names with `network_mode` `host` or `none`
   compose: Such a service resolves no service's name, and its own name does not resolve.

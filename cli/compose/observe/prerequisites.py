@@ -21,7 +21,7 @@ from kybern.formatting import kubectl
 async def missing(
     client: ProjectClient, converted: ConvertedProject, state: State, changed: Iterable[Document]
 ) -> list[Note]:
-    """Return a blocker for each Secret, ConfigMap or RuntimeClass that a `changed` workload lacks. Raises StatusError."""
+    """Return a blocker for each Secret, ConfigMap or RuntimeClass that the workloads lack. Raises StatusError."""
     # A rename or a copy brings the other project's Secrets along.
     if state.record.parent is not None and state.record.parent.phase:
         return []

@@ -167,7 +167,7 @@ def test_a_mode_without_an_owner_does_not_lock_the_containers_user_out(checkout,
         (0o600, "gid: '5'", "root", False),
         (0o644, "gid: '5'", "root", False),
         (0o600, "mode: 0400", "root", False),
-        (0o644, "mode: 0400", "'7'", False),
+        (0o644, "mode: 0400", "'7'", True),
     ],
 )
 def test_a_secret_with_fewer_readers_than_under_compose_gets_a_note(checkout, of_file, keys, user, is_noted):

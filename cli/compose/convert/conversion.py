@@ -13,7 +13,7 @@ asks no cluster: what earlier deploys have decided comes in through `ConvertOpti
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
 
@@ -41,6 +41,7 @@ from cli.compose.convert.service.tasks import Task
 from cli.compose.convert.storage import binds, claim_names, claims, colocation, volumes
 from cli.compose.convert.storage.model import DataFolder, Origin, Storage
 from cli.compose.errors import ComposeError
+from cli.compose.load import definitions
 from cli.compose.load.fields import Fields
 from cli.compose.load.project import Project, did_you_mean
 from cli.compose.mounted import Record
@@ -113,6 +114,9 @@ class ConvertedProject:
     kept: frozenset[tuple[str, str]] = frozenset()
     # As `SiteFiles.rehashed`.
     rehashed: frozenset[tuple[str, str]] = frozenset()
+    # By service, the services whose new containers make it restart, and those that make it get new ones too.
+    restarts_with: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    recreated_with: Mapping[str, frozenset[str]] = field(default_factory=dict)
 
     @property
     def network_labels(self) -> list[str]:
@@ -220,7 +224,13 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         renamed=claim_names.renamed(project, building.volumes),
         on_every_node=storage.on_every_node,
         rehashed=frozenset(files.rehashed),
+        restarts_with=_by_service(project, definitions.restarts_with),
+        recreated_with=_by_service(project, definitions.lenders),
     )
+
+
+def _by_service(project: Project, named_by: Callable[[Project, str], Sequence[str]]) -> dict[str, frozenset[str]]:
+    return {naming.label(name): frozenset(map(naming.label, named_by(project, name))) for name in project.services}
 
 
 def _tasks(
@@ -270,23 +280,17 @@ def _dependencies(building: ProjectBuilder, name: str) -> dict[str, str]:
     result: dict[str, str] = {}
     services = building.project.services
     fields = Fields({"depends_on": services[name].get("depends_on")}, f"services.{name}")
-    links = (link for key in ("links", "volumes_from") for link in services[name].get(key) or ())
-    shared = (str(services[name].get(key) or "") for key in ("ipc", "pid"))
-    linked = [str(link).partition(":")[0] for link in links]
-    linked += [mode.removeprefix("service:") for mode in shared if mode.startswith("service:")]
+    linked = [*definitions.linked(building.project, name), *definitions.lenders(building.project, name)]
     result |= {dependency: STARTED for dependency in linked if dependency in services and dependency != name}
     for dependency, entry in fields.named("depends_on").items():
         condition = entry.text("condition") or STARTED
         if condition not in (STARTED, HEALTHY, COMPLETED):
             raise ComposeError(f"{entry.path}.condition must be {STARTED}, {HEALTHY} or {COMPLETED}, not {condition!r}")
         required = "required" not in entry or entry.flag("required")
-        if entry.flag("restart") and dependency in services:
-            text = f"it is not restarted when {dependency} is updated"
-            building.notes.add(name, "depends_on.restart", notes.Remark(text))
         if not required and condition != STARTED and dependency in services:
             text = f"apply waits for {dependency} all the same, and stops if it fails"
             building.notes.add(name, "depends_on.required", notes.Remark(text))
-        building.notes.leftovers(name, entry, {"required": ""}, "depends_on.")
+        building.notes.leftovers(name, entry, {"required": "", "restart": ""}, "depends_on.")
         if dependency in services:
             result[dependency] = condition
         elif dependency in building.project.inactive:

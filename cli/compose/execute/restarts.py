@@ -7,9 +7,11 @@ from dataclasses import dataclass
 
 import msgspec
 
+from cli.compose import naming
 from cli.compose.cluster.objects import ObjectName, format_name
 from cli.compose.execute.base import Context, Effect, Operation
 from cli.shared import waiting
+from cli.shared.reporting import warning
 from kybern.api.errors import Reason, StatusError
 from kybern.api.records.compose import restart_requests
 from kybern.api.resources import PODS
@@ -95,6 +97,28 @@ class RequireRestarted(Operation):
                 f"or cannot keep a container's files, restarts none: `kybern compose up -d --force-recreate {names}` "
                 "makes new containers, without the files outside of volumes",
             )
+
+
+@dataclass(frozen=True)
+class RestartDependent(Operation):
+    """Restarts all containers of a workload during a deploy, which goes on even if a node restarts none."""
+
+    name: ObjectName
+
+    def describe(self) -> str:
+        return f"{format_name(self.name)} would be restarted"
+
+    async def run(self, context: Context) -> None:
+        documents = await context.client.all(
+            "Pod", f"{naming.PROJECT}={context.client.project},{naming.SERVICE}={self.name[1]},!{naming.ONE_OFF}"
+        )
+        pods = [pod for pod in msgspec.convert(documents, list[Pod]) if pod.status.phase == "Running"]
+        names, services = [pod.name for pod in pods], {each.name for pod in pods for each in pod.spec.containers}
+        await Restart(self.cause, self.name, names, services, None, "").run(context)
+        try:
+            await RequireRestarted(self.cause, {self.name[1]: names}).run(context)
+        except UserError as error:
+            context.output.line(warning(f"{error}; {error.hint}"))
 
 
 def _is_ready(pod: Pod) -> bool:

@@ -99,3 +99,23 @@ def web_ports(project: Project, service: str) -> list[Document]:
         and (port.text("protocol") or "tcp").lower() == "tcp"
         and port.text("host_ip") in (None, "", "0.0.0.0", "::")
     ]
+
+
+def linked(project: Project, service: str) -> list[str]:
+    """Return the services that a service's `links` name."""
+    return [str(link).partition(":")[0] for link in project.services[service].get("links") or ()]
+
+
+def lenders(project: Project, service: str) -> list[str]:
+    """Return the services whose volumes, `ipc` or `pid` a service shares."""
+    definition = project.services[service]
+    modes = (str(definition.get(key) or "") for key in ("ipc", "pid"))
+    shared = [mode.removeprefix("service:") for mode in modes if mode.startswith("service:")]
+    return [*(str(each).partition(":")[0] for each in definition.get("volumes_from") or ()), *shared]
+
+
+def restarts_with(project: Project, service: str) -> list[str]:
+    """Return the services with which a service is restarted: by `depends_on.restart`, or because it has a link."""
+    entries = fields_of(project, service).named("depends_on")
+    links = (name for name in linked(project, service) if name not in entries)
+    return [*(name for name, entry in entries.items() if entry.flag("restart")), *links]

@@ -37,6 +37,11 @@ class Difference(str):
         """The path of the field, without its values."""
         return self.partition(":")[0]
 
+    @property
+    def is_of_pods(self) -> bool:
+        """Whether the field is in a workload's pod template. Those of the pod's spec are shown without a prefix."""
+        return self.startswith("spec.template.") or not self.startswith(("spec.", "metadata."))
+
 
 def differences(old: Document, new: Document) -> list[str]:
     """Return a line for each field that differs. The status, and metadata that the cluster writes, are ignored."""

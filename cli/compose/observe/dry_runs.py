@@ -33,7 +33,7 @@ from cli.compose.convert.conversion import ConvertedProject
 from cli.compose.images import cluster_images
 from cli.compose.notes import Note, Weight
 from cli.compose.observe import prerequisites
-from cli.compose.observe.difference import differences
+from cli.compose.observe.difference import Difference, differences
 from cli.compose.observe.in_place import as_stored, is_in_place
 from cli.compose.observe.leftovers import mounted_at_binds
 from cli.compose.ownership import Document, is_applied, is_labelled
@@ -78,6 +78,12 @@ class Step:
     def changes(self) -> bool:
         """Whether the step writes the object."""
         return self.action not in (Action.KEEP, Action.BORROW)
+
+    @property
+    def replaces_pods(self) -> bool:
+        """Whether the step gives an existing workload new containers, and does not only change their number."""
+        in_template = any(isinstance(each, Difference) and each.is_of_pods for each in self.details)
+        return in_template or self.action in (Action.REPLACE, Action.RECREATE)
 
 
 async def try_out(

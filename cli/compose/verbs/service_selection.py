@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 
 from cli.compose.errors import ComposeError
+from cli.compose.load.definitions import restarts_with
 from cli.compose.load.project import LoadOptions, Project, did_you_mean, load
 from kybern.document import Document
 
@@ -49,12 +50,7 @@ def possible_tests(project: Project) -> list[str]:
 
 def with_restarted(project: Project, names: Iterable[str]) -> list[str]:
     """Return these services, and those that depend on them with `restart: true`."""
-
-    def restarts_with(service: Document, name: str) -> bool:
-        entry = (service.get("depends_on") or {}).get(name) or {}
-        return str(entry.get("restart")).lower() == "true"
-
-    return reachable(names, lambda name: [n for n, each in project.services.items() if restarts_with(each, name)])
+    return with_dependents({name: restarts_with(project, name) for name in project.services}, names)
 
 
 def with_dependents(after: Mapping[str, Collection[str]], names: Iterable[str]) -> list[str]:

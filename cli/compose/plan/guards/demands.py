@@ -19,6 +19,7 @@ from cli.compose.notes import Note, require_no_blockers
 from cli.compose.observe.added_by_hand import Protection
 from cli.compose.observe.dry_runs import Action, Step
 from cli.compose.observe.observation import Goal, Observed
+from cli.compose.ownership import Document
 from cli.compose.plan.guards import (
     claim_changes,
     deleted_claims,
@@ -32,6 +33,7 @@ from cli.compose.plan.guards import (
     restrictions,
 )
 from cli.shared.reachability.gains import Comparison
+from cli.shared.writers import is_stopped
 from kybern.claims.users import has_ended
 
 
@@ -127,6 +129,19 @@ def _with_recreated(goal: Goal, observed: Mapping[ObjectName, Step]) -> dict[Obj
             # Stored (0.6.0): its tasks lack the annotation. Their owners count on an import not being repeated.
             if naming.RUNS_AT_UP in document["spec"]["template"]["metadata"].get("annotations", ()):
                 asked.add(name[1])
-        if asked & services_of(document):
+        if asked & services_of(document) or follows(document, goal.converted.recreated_with, goal, steps):
             steps[name] = replace(step, action=Action.RUN_AGAIN if name[0] == "Job" else Action.RECREATE)
     return steps
+
+
+def follows(
+    workload: Document, leaders: Mapping[str, Collection[str]], goal: Goal, steps: Mapping[ObjectName, Step]
+) -> bool:
+    """Return whether a workload runs and keeps its pods, while one of its services' `leaders` gets new containers."""
+    name, named = name_of(workload), {each for service in services_of(workload) for each in leaders.get(service, ())}
+    present = goal.state.owned.get(name)
+    if not named or present is None or has_ended(present) or is_stopped(present) or steps[name].replaces_pods:
+        return False
+    started = filter(goal.scope.starts, goal.scope.covered(goal.converted))
+    replaced = (each for each in started if name_of(each) in steps and steps[name_of(each)].replaces_pods)
+    return any(named & services_of(each) for each in replaced)

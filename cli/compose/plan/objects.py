@@ -29,13 +29,14 @@ from cli.compose.execute.base import Operation, Tell
 from cli.compose.execute.objects import Apply, AwaitGone, CopyPolicy, Delete, Mark
 from cli.compose.execute.pods import AwaitHealthy, AwaitStarted, ReleaseStuckPods, Start
 from cli.compose.execute.ports import AwaitProxies
+from cli.compose.execute.restarts import RestartDependent
 from cli.compose.images import cluster_images
 from cli.compose.observe import added_by_hand
 from cli.compose.observe.dry_runs import Action, Step
 from cli.compose.observe.observation import Goal, Observed
 from cli.compose.ownership import COPY, ROLE, Document
 from cli.compose.plan import changes, lifecycle, routes
-from cli.compose.plan.guards.demands import Demands
+from cli.compose.plan.guards.demands import Demands, follows
 from cli.shared.reporting import Detail, Notice, Unchanged, warning
 from cli.shared.writers import is_stopped, replicas_before
 from kybern.api.records.ingress.ingress_order import is_guarded, width
@@ -214,6 +215,8 @@ def _workloads(goal: Goal, demands: Demands, previous: Entry) -> Iterator[Operat
             yield Start("it was stopped", name, is_silent=is_told)
         elif present is not None and not demands.steps[name].changes:
             yield from lifecycle.restart_finished_replicas(present)
+        if follows(document, goal.converted.restarts_with, goal, demands.steps):
+            yield RestartDependent("a dependency gets new containers", name)
         for cron_job in workload.cron_jobs:
             yield from _apply(cron_job, goal, demands)
         if name[0] == "StatefulSet" and present is not None and pending(present):

@@ -116,14 +116,6 @@
   line: '^(crash|edit|again)\.\w+\.(reaches\..*: "yes"|resolver: "Name") != ""'
   service: '"service:'
 
-- subject: An edit of a dependency
-  compose: Services with `links`, `volumes_from` or `depends_on.restart` start again too.
-  kybern: They keep running, and the dependency keeps its address.
-  line: '^(edit|again)\.\w+\.starts: 0 != [12]'
-  unchanged: true
-  service: '^(?!.*EXIT).*("links"|volumes_from|"restart": true)'
-  diverges: true
-
 - subject: The mode of a `tmpfs`
   compose: Older versions of runc take the mode of the folder beneath it, which after a crash is 755.
   kybern: As written, or 1777.

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cli.compose import naming
 from cli.compose.cluster import rollout
 from cli.compose.convert.service.config_objects import content_object
 from cli.compose.verbs import exec_command
@@ -22,6 +23,7 @@ NEVER = {"reason": "ErrImageNeverPull", "message": "no such image"}
 
 @pytest.fixture
 async def shop(tmp_path, monkeypatch):
+    monkeypatch.setattr("cli.compose.execute.pods.STEADY_SECONDS", 0)
     async with open_shop(tmp_path, monkeypatch) as opened:
         yield opened
 
@@ -86,3 +88,32 @@ async def test_an_external_secret_that_exists_is_no_obstacle(shop):
     await shop.client.apply(secret, force=False, manager="kubectl")
     await shop.apply("restart: always, secrets: [token]", "secrets: {token: {external: true}}")
     assert "deployment/db changed" in shop.said
+
+
+@pytest.mark.parametrize(
+    ("web", "outcome"),
+    [
+        ("depends_on: [db]", "unchanged"),
+        ("depends_on: {db: {restart: true}}", "restarted"),
+        ("links: [db]", "restarted"),
+        ("volumes_from: [db]", "recreated"),
+    ],
+)
+async def test_a_service_follows_the_new_containers_of_a_dependency(shop, web, outcome):
+    async def apply(db):
+        await shop.apply(
+            f"restart: always, {db}", f"  web: {{image: b, restart: always, {web}}}", ApplyOptions(wait=True)
+        )
+        (pod,) = (
+            each
+            for each in await shop.client.all("Pod", f"{naming.SERVICE}=web")
+            if "deletionTimestamp" not in each["metadata"]
+        )
+        return pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["containerID"]
+
+    shop.world.agents.start = shop.world.agents.stop = 0
+    before = await apply("command: ['1']")
+    assert await apply("command: ['1'], scale: 2") == before
+    after = await apply("command: ['2']")
+    assert (after[0] == before[0], after == before) == (outcome != "recreated", outcome == "unchanged")
+    assert f"deployment/web {outcome}" in shop.said

@@ -57,10 +57,10 @@ from kybern.errors import UserError
 from kybern.formatting import several
 
 
-def plan_stop(state: State, names: Collection[ObjectName], grace: int | None, *, has_recovered: bool = False) -> Plan:
+def plan_stop(state: State, names: Collection[ObjectName], grace: int | None) -> Plan:
     """Plan the stop of workloads. Raises UserError if that would lose data."""
     _require_claims(state, names, "stopped")
-    operations = Operations(state, has_recovered=has_recovered)
+    operations = Operations(state)
     operations.add(*stop_in_order("", state, names, grace))
     operations.add(RequireStopped("", "not all services are known to have stopped"))
     return Plan(operations.all)

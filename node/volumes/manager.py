@@ -185,6 +185,13 @@ class VolumeManager:
         sub_path.pin(volume, part, target, self._mounter, create=not self.persistent.is_read_only(uid, volume))
         return target
 
+    def new_shared_memory(self, uid: str) -> Path:
+        """An empty tmpfs like Docker's /dev/shm, in the place of the pod's last one. Blocks; raises OSError."""
+        folder = self.pod_dir(uid) / "shared-memory"
+        self._mounter.unmount_below(folder)
+        self._tmpfs(folder, like_docker.SHARED_MEMORY_BYTES, like_docker.TmpfsOptions())
+        return folder
+
     def may_fill(self, pod: Pod, name: str) -> bool:
         """Whether the node may put an image's files and owners into a volume that is set up.
 

@@ -42,6 +42,7 @@ from node.volumes import filling
 from node.volumes.fs import tree
 from node.volumes.interface import VolumeError
 
+_SHARED_MEMORY = "/dev/shm"  # noqa: S108 - a path in the container
 _POLL_INTERVAL = 0.25
 # How long a start waits for another container's filling before it says so, and tries again.
 _LOCK_TIMEOUT = 60.0
@@ -209,7 +210,8 @@ class Preparer:
         spec = replaced(users.with_ids(pod, spec, ids), volume_mounts=tuple(mounts.values()))
         omitted = _omitted(unmounted, unfilled)
         await self._set_attributes(spec, volumes, reader, image)
-        prepared = Prepared(spec, volumes, ids.groups, devices, limits, labels, omitted, await self._marker())
+        added = [*await self._marker(), *await self._shared_memory(spec)]
+        prepared = Prepared(spec, volumes, ids.groups, devices, limits, labels, omitted, added)
         extras = self._extras().containers.get(spec.name, prepared.extras)
         return await self._with_init(replace(prepared, closes_exec_pipes=True, extras=extras), config)
 
@@ -220,6 +222,19 @@ class Preparer:
             return replace(prepared, first_process=init.Init(program, image))
         text = "; ".join(filter(None, (prepared.omitted.get(reasons.UNLIKE_DOCKER), init.MISSING)))
         return replace(prepared, omitted={**prepared.omitted, reasons.UNLIKE_DOCKER: text})
+
+    async def _shared_memory(self, spec: ContainerSpec) -> list[Mount]:
+        """Docker empties /dev/shm at each start, whereas the sandbox's would keep what a crashed run has left."""
+        pod = self._pod()
+        is_shared = len(pod.spec.containers) > 1 or pod.spec.init_containers or pod.spec.host_ipc
+        if is_shared or any(absolute(mount.mount_path) == _SHARED_MEMORY for mount in spec.volume_mounts):
+            return []
+        try:
+            return [
+                Mount(await self._node.blocking(partial(self._node.volumes.new_shared_memory, pod.uid)), _SHARED_MEMORY)
+            ]
+        except (OSError, VolumeError) as error:
+            raise ConfigError(f"cannot mount {_SHARED_MEMORY}: {error}") from error
 
     async def _marker(self) -> list[Mount]:
         """Programs look for /.dockerenv to choose their folders. Docker itself creates it."""

@@ -77,7 +77,9 @@ def join(pods: Mapping[str, PodBuilder], hosts: Mapping[str, str], conditions: C
             guest.ask(after={pods[n].label: _state(c) for n, c in waits if hosts.get(n, n) == host_name})
             _move(guest, host)
     for host_name in hosts.values():
-        _keep_groups_apart(pods[host_name])
+        _keep_groups_apart(host := pods[host_name])
+        if not any(each.definition.get("ipc") for each in (host, *host.guests)):
+            tmpfs.keep_shared_memory_apart(host)
     return _between_pods(pods, hosts, conditions)
 
 

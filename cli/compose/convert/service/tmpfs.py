@@ -7,7 +7,7 @@ import re
 from cli.compose import naming
 from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.load.fields import Fields, quantity
-from kybern.api.records.compose.like_docker import MAX_ID, TmpfsOptions
+from kybern.api.records.compose.like_docker import MAX_ID, SHARED_MEMORY_BYTES, TmpfsOptions
 
 _SHARED_MEMORY = "/dev/shm"  # noqa: S108 - a path in the container
 _MAX_MODE = 0o7777
@@ -37,7 +37,7 @@ def mount(pod: PodBuilder, target: str, fields: Fields, *, read_only: bool) -> N
 def keep_shared_memory_apart(pod: PodBuilder) -> None:
     """Give a container its own /dev/shm, of Docker's size, unless it mounts one. Otherwise it would get its pod's."""
     if all(each["mountPath"] != _SHARED_MEMORY for each in pod.container.get("volumeMounts", ())):
-        _mount(pod, _SHARED_MEMORY, 64 << 20, TmpfsOptions(), read_only=False)
+        _mount(pod, _SHARED_MEMORY, SHARED_MEMORY_BYTES, TmpfsOptions(), read_only=False)
 
 
 def _mount(pod: PodBuilder, path: str, size: int | None, options: TmpfsOptions, *, read_only: bool) -> None:

@@ -24,6 +24,8 @@ MAX_ID = 2**31 - 1
 MAX_PIDS = 2**22
 MAX_SECONDS = 365 * 86400
 UNLIMITED = -1
+# The size of /dev/shm under Docker.
+SHARED_MEMORY_BYTES = 64 << 20
 # The preStop sleep that Compose gives a site: the proxies must learn that the pod ends, and its last requests must
 # finish. A node may end a sleep of exactly this length early (`node/agent/pod/draining.py`).
 DRAIN_SECONDS = 2

@@ -62,7 +62,7 @@ def test_services_that_share_a_network_keep_their_own_processors_groups_and_shar
     assert extras.containers == {"a": ContainerExtras("0-1", (8,)), "b": ContainerExtras("", (7,))}
     assert extras.domainname == "example.org"
     mounts = [[mount["mountPath"] for mount in each.get("volumeMounts", ())] for each in template["spec"]["containers"]]
-    assert mounts == [[], ["/dev/shm"]]
+    assert mounts == [["/dev/shm"], ["/dev/shm"]]
 
 
 def test_only_a_service_that_has_had_an_fs_group_keeps_it(tmp_path) -> None:

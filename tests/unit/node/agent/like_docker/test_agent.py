@@ -235,6 +235,20 @@ def test_a_request_or_an_image_that_breaks_a_rule_starts_nothing(
     scenario(tmp_path, steps)
 
 
+def test_each_start_gets_new_shared_memory(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        ask(node, {})
+        folder = await folder_at(node, "/dev/shm")
+        first = node.mounter.sources[folder]
+        node.runtime.finish((await node.containers("p"))[0].id, 1)
+        await node.until(lambda: node.entry("p")["restartCount"] == 1 and node.entry("p")["ready"])
+        assert node.mounter.sources[folder] == first
+        assert node.mounter.sources[folder] is not first
+
+    scenario(tmp_path, steps)
+
+
 def test_a_tmpfs_without_a_size_has_that_of_the_kernel(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         start(node, {})

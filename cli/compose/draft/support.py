@@ -70,6 +70,8 @@ def ignored_extras(converted: ConvertedProject, nodes: Sequence[str]) -> Iterato
         name, extras = document["metadata"]["name"], extras_of(document)
         if extras.files:
             yield Note(name, "volumes", f"{where} its mounted files lack their modes and owners", inherited=True)
+        if extras.domainname or any(each.cpuset for each in extras.containers.values()):
+            yield Note(name, "cpuset", f"{where} neither this nor `domainname` has an effect", inherited=True)
         if extras.init:
             yield Note(name, "init", f"{where} the pod's sandbox is process 1", inherited=True)
         for key in (key for key, hooks in (("post_start", extras.post_start), ("pre_stop", extras.pre_stop)) if hooks):

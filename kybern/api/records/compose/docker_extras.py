@@ -1,7 +1,7 @@
 """The annotation that asks for optional parts of Docker's behaviour, without which a pod still runs. Pure.
 
 Masters and nodes refuse unknown fields of `kybern.io/like-docker`. This second annotation ignores unknown fields, so
-that a newer client can use it on an older cluster. For each field but the hooks, the pod's spec has a fallback. It
+that a newer client can use it on an older cluster. For files, `init` and groups, the pod's spec has a fallback. It
 applies only to the containers that `kybern.io/like-docker` names, and it grants no privilege.
 """
 

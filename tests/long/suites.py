@@ -117,7 +117,7 @@ SUITES = (
     ),
     Suite(
         "promises",
-        "scope, access, rows and requests through histories of Compose commands, restores and kills, on virtual time",
+        "scope, access, rows, requests and releases through histories of commands, restores and kills, on virtual time",
         full="PYTHONHASHSEED=1 python -m tests.property.master.promises 0 9999 --processes 0",
         smallest="PYTHONHASHSEED=1 python -m tests.property.master.promises 0 2",
         root=False,
@@ -343,7 +343,9 @@ SUITES = (
         "compare-compose",
         "generated Compose projects against Docker Compose, on both runtimes",
         full=_on_both_runtimes("python -m tests.compare.compose"),
-        smallest=_on_both_runtimes("python -m tests.compare.compose --count 1 --stories 1 --sequences 1 --seed 21"),
+        smallest=_on_both_runtimes(
+            "python -m tests.compare.compose --count 1 --stories 1 --sequences 1 --releases 1 --seed 21"
+        ),
         purposes=_LAB_WITH_TOOLS,
         programs=("micromamba",),
     ),

@@ -94,6 +94,11 @@ before-0.7:
     do: add `--to N` with a number from `kybern compose history`, and apply the earlier file for the rest. After `stop` or `down`, start the services first
     else: '`--with-data` only lists the choices, and [a rollback](../compose-updates.md#roll-back) changes only the containers of services that run'
     ask: [compose]
+  - id: compose-restarts-keep-files
+    if: a Compose service that needs the image's files at each start, as because of a stale pid file, or a role of your own that runs `kybern compose restart`
+    do: give the service a `tmpfs` there, as under Docker, and let the role `patch` pods
+    else: a container [keeps its files](../compose.md) when it restarts, and `restart` is refused for that role
+    ask: [compose]
   - id: imports-stop-for-unknown-classes
     if: a script that imports namespaces whose storage or Ingress classes the target lacks
     do: give it `--storage-class OLD=NEW` and `--ingress-class OLD=NEW`

@@ -1,12 +1,14 @@
 """Images that workloads name: they outlive their tag, and removing them warns."""
 
 import gzip
+from unittest.mock import Mock
 
 import pytest
 
 from cli.compose.cluster.history import Entry, History
 from cli.compose.cluster.revisions import Revision
 from cli.compose.convert.conversion import Workload
+from cli.compose.execute.records import RecordDeploy
 from cli.compose.images.cluster_images import keeping_images
 from cli.compose.images.docker_builds import Uploads
 from cli.compose.mounted import Record
@@ -59,7 +61,7 @@ async def test_an_image_stays_for_the_rollback_of_a_compose_project_that_is_down
     pod = {"containers": [{"name": "app", "image": f"localhost/default/app:1@{digest}"}]}
     workload = Workload({"kind": "Job", "metadata": {"name": "app"}, "spec": {"template": {"spec": pod}}}, {})
     history = History(Entry(Revision([], [workload], Record(), []).pack()))
-    await create(history.secret("shop", "current"), force=True)
+    await RecordDeploy("", history).run(Mock(client=Mock(project="shop", apply=create), history=History(), backups={}))
     await world.push(saved("localhost/default/app:1", TWO))
     assert f"localhost/default/app@{digest}" in await world.copies()
 

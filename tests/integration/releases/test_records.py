@@ -49,6 +49,7 @@ def test_a_compose_project_has_its_pin_its_task_and_the_backup_for_a_rollback(st
     state = stored.project_state("site")
     assert state.record.images["localhost:5000/cache:1"].startswith("localhost:5000/cache:1@sha256:")
     position = deploy_list.before_last_deploy(state.history)
+    assert position is not None
     target, backups = state.history.entries[position], deploy_list.backups_since(state.history, position)
     assert deploy_list.numbered(state.history, target.number) == position
     assert images_of(target.workloads)["web"].startswith("kybern/hello:1")

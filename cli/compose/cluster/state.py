@@ -148,7 +148,7 @@ class State:
     def _last_hostnames(self) -> dict[str, str]:
         """Return by service the host name from Docker that the last deploy's pods have.
 
-        The record lacks those names after the rollback of a rename.
+        Stored (0.6.0): the record lacks those names after its rollback of a rename.
         """
         pods = {each["metadata"]["name"]: each["spec"]["template"]["spec"] for each in self.history.current.workloads}
         names = {service: pod.get("hostnameOverride", "") for service, pod in pods.items() if "hostname" not in pod}

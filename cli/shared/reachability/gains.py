@@ -32,7 +32,6 @@ class Comparison:
     """A way in after a change, compared with its rivals. Its `str` says to whom the way is open."""
 
     way: Way
-    rivals: Sequence[Way]
     # The rivals that were stricter: they kept out a client whom this way admits, and whom no other rival admitted.
     outdone: Sequence[Way]
     # Whether the way leads to a page or port of an existing workload that was not reachable before.
@@ -123,9 +122,8 @@ def compare(
             if way.url and way.begins_its_rule and not same_url:
                 of_others.append([each for each in at_address if each.address.partition("/")[0] == way.url.host])
             outdone = [each for group in (*own, *of_others) for each in _outdone(way, group, served)]
-            rivals = [each for group in (*own, *of_others) for each in group]
             is_first = is_first and bool(predecessors)
-            yield Comparison(way, rivals, outdone, is_first)
+            yield Comparison(way, outdone, is_first)
 
 
 def _sites(ways: Iterable[Way] | None) -> list[Way]:

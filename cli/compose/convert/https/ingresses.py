@@ -16,14 +16,12 @@ from cli.compose.ownership import Document
 from kybern.api.records.ingress.ingress_annotations import (
     MAINTENANCE,
     MAINTENANCE_EXCEPT,
-    NGINX,
     auth_secret,
     in_maintenance,
     options_of,
 )
 from kybern.api.records.ingress.ingress_order import wildcard_of
 
-_REWRITE = f"{NGINX}rewrite-target"
 # Matches the regular expression that `routes.py` appends to a path whose prefix is stripped.
 _REST = re.compile(r"(?:/\?|\(/\|\$\))?\(\.\*\)$")
 

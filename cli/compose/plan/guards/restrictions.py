@@ -4,8 +4,8 @@
 lacks one of their restrictions, unless the file turns that off with `false`.
 
 A *route* is one Ingress, and its *place* is its host and path. A restriction is *stated* if `x-kybern.https` sets its
-key, whether to a value or to `false`. In a `Comparison`, the *rivals* are the old ways to the same pages, and those in
-`outdone` kept out a client whom the new route admits.
+key, whether to a value or to `false`. In a `Comparison`, `outdone` has the old ways to the same pages that kept out a
+client whom the new route admits.
 """
 
 from __future__ import annotations

@@ -185,6 +185,13 @@ class VolumeManager:
         sub_path.pin(volume, part, target, self._mounter, create=not self.persistent.is_read_only(uid, volume))
         return target
 
+    def new_shared_memory(self, uid: str) -> Path:
+        """An empty tmpfs like Docker's /dev/shm, in the place of the pod's last one. Blocks; raises OSError."""
+        folder = self.pod_dir(uid) / "shared-memory"
+        self._mounter.unmount_below(folder)
+        self._tmpfs(folder, like_docker.SHARED_MEMORY_BYTES, like_docker.TmpfsOptions())
+        return folder
+
     def may_fill(self, pod: Pod, name: str) -> bool:
         """Whether the node may put an image's files and owners into a volume that is set up.
 
@@ -260,7 +267,8 @@ class VolumeManager:
             empty = volume.empty_dir
             group = pod.spec.security_context.fs_group
             if empty.medium == "Memory" and volume.name in request.tmpfs:
-                size = tmpfs_size(pod.spec, empty, self._memory_bytes)
+                # Without a size, it has the kernel's, as under Docker. Its pages count towards the memory limit anyway.
+                size = tmpfs_size(pod.spec, empty, self._memory_bytes) if empty.size_limit else None
                 await self._blocking(lambda: self._tmpfs(path, size, request.tmpfs[volume.name]))
             else:
                 await self._blocking(lambda: self._empty_dir(path, pod.spec, empty, group))

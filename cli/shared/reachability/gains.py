@@ -8,9 +8,9 @@ gain would open a page unnoticed:
 - If a URL led to the workload before, that URL is its only rival. One host name of a service may be public and another
   protected, since the program can tell them apart.
 - The rivals of a new URL are the same path on the workload's other hosts, and all URLs that led to the same page.
-- If all sites of one workload end while another is new or gets its first site, the second may be the first under a new
-  name, or a proxy in front of it. So the ended sites are its rivals. Likewise, a rule that takes over a part of a host
-  from another workload has that workload's site as a rival.
+- If all sites of one workload end while another is new or gets its first site, the second may be a proxy that takes
+  over its host, or the same program under a new name. So the ended sites are its rivals. Likewise, a rule that takes
+  over a part of a host from another workload has that workload's site as a rival.
 - Otherwise a new workload has no gains, because nobody was kept from it before.
 """
 
@@ -32,7 +32,6 @@ class Comparison:
     """A way in after a change, compared with its rivals. Its `str` says to whom the way is open."""
 
     way: Way
-    rivals: Sequence[Way]
     # The rivals that were stricter: they kept out a client whom this way admits, and whom no other rival admitted.
     outdone: Sequence[Way]
     # Whether the way leads to a page or port of an existing workload that was not reachable before.
@@ -105,6 +104,7 @@ def compare(
         if not _sites(known) and (_sites(ways) or not predecessors):
             taken = {each.workload for way in _sites(ways) for each in by_address[way.url]}.intersection(ended)
             gone = [each for each in ended if renamed.get(each, each) not in later]
+            gone = [each for each in gone if old.programs_of(each) & new.programs_of(name)]
             replaced = [way for other in sorted(taken) or gone for way in _sites(earlier[other])]
         site_ports = _site_ports(known, ways)
         for way in ways:
@@ -122,9 +122,8 @@ def compare(
             if way.url and way.begins_its_rule and not same_url:
                 of_others.append([each for each in at_address if each.address.partition("/")[0] == way.url.host])
             outdone = [each for group in (*own, *of_others) for each in _outdone(way, group, served)]
-            rivals = [each for group in (*own, *of_others) for each in group]
             is_first = is_first and bool(predecessors)
-            yield Comparison(way, rivals, outdone, is_first)
+            yield Comparison(way, outdone, is_first)
 
 
 def _sites(ways: Iterable[Way] | None) -> list[Way]:

@@ -2,7 +2,9 @@
 
 import pytest
 
+from cli.compose import naming
 from cli.compose.cluster import rollout
+from cli.compose.convert.service.config_objects import content_object
 from cli.compose.verbs import exec_command
 from cli.compose.verbs.containers import containers, newest_containers
 from cli.compose.verbs.up import ApplyOptions
@@ -21,6 +23,7 @@ NEVER = {"reason": "ErrImageNeverPull", "message": "no such image"}
 
 @pytest.fixture
 async def shop(tmp_path, monkeypatch):
+    monkeypatch.setattr("cli.compose.execute.pods.STEADY_SECONDS", 0)
     async with open_shop(tmp_path, monkeypatch) as opened:
         yield opened
 
@@ -57,5 +60,60 @@ async def test_a_long_wait_names_its_cause(shop, monkeypatch):
     shop.world.agents.waits["a"] = NEVER
     with pytest.raises(UserError, match="db has not started after 5 s"):
         await shop.apply("", options=ApplyOptions(timeout=5))
-    (line,) = (each for each in shop.said.splitlines() if "waits up to 5 s" in each)
+    (line,) = (each for each in shop.said.splitlines() if each.startswith("warning: waiting up to 5 s for db"))
     assert "image" in line
+
+
+@pytest.mark.parametrize(
+    ("service", "rest"),
+    [
+        ("secrets: [token]", "secrets: {token: {external: true}}"),
+        ("secrets: [token]", "secrets: {token: {file: absent}}"),
+        ("configs: [token]", "configs: {token: {external: true}}"),
+        ("volumes: ['token:/data']", "volumes: {token: {external: true}}"),
+        ("runtime: token", ""),
+    ],
+)
+async def test_a_service_that_cannot_start_stops_the_deploy_before_any_change(shop, service, rest):
+    await shop.apply("restart: always")
+    before = shop.read(DEPLOYMENTS, "db")["spec"]
+    with pytest.raises(UserError, match=r"(?s)nothing was changed.*In the way:\n[^\n]*token"):
+        await shop.apply(f"restart: always, {service}", rest, ApplyOptions(timeout=2))
+    assert shop.read(DEPLOYMENTS, "db")["spec"] == before
+
+
+async def test_an_external_secret_that_exists_is_no_obstacle(shop):
+    await shop.apply("restart: always")
+    secret = content_object("Secret", "token", {"token": b"hush"})
+    await shop.client.apply(secret, force=False, manager="kubectl")
+    await shop.apply("restart: always, secrets: [token]", "secrets: {token: {external: true}}")
+    assert "deployment/db changed" in shop.said
+
+
+@pytest.mark.parametrize(
+    ("web", "outcome"),
+    [
+        ("depends_on: [db]", "unchanged"),
+        ("depends_on: {db: {restart: true}}", "restarted"),
+        ("links: [db]", "restarted"),
+        ("volumes_from: [db]", "recreated"),
+    ],
+)
+async def test_a_service_follows_the_new_containers_of_a_dependency(shop, web, outcome):
+    async def apply(db):
+        await shop.apply(
+            f"restart: always, {db}", f"  web: {{image: b, restart: always, {web}}}", ApplyOptions(wait=True)
+        )
+        (pod,) = (
+            each
+            for each in await shop.client.all("Pod", f"{naming.SERVICE}=web")
+            if "deletionTimestamp" not in each["metadata"]
+        )
+        return pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["containerID"]
+
+    shop.world.agents.start = shop.world.agents.stop = 0
+    before = await apply("command: ['1']")
+    assert await apply("command: ['1'], scale: 2") == before
+    after = await apply("command: ['2']")
+    assert (after[0] == before[0], after == before) == (outcome != "recreated", outcome == "unchanged")
+    assert f"deployment/web {outcome}" in shop.said

@@ -235,12 +235,15 @@ def _template(pod: PodBuilder) -> Document:
 def _extras(pod: PodBuilder) -> docker_extras.Extras:
     services = (pod, *pod.guests)
     owners = {each.label: each.checkout_owner for each in services if each.checkout_owner is not None}
+    containers = {each.label: each.extras for each in services if each.extras != docker_extras.ContainerExtras()}
     init = tuple(each.label for each in services if each.has_init)
     post_start, pre_stop = (
         {each.label: each.hooks[field] for each in services if field in each.hooks}
         for field in ("postStart", "preStop")
     )
-    return docker_extras.Extras(pod.files, init, owners, post_start=post_start, pre_stop=pre_stop)
+    return docker_extras.Extras(
+        pod.files, init, owners, containers, pod.domainname, post_start=post_start, pre_stop=pre_stop
+    )
 
 
 def _request(pod: PodBuilder) -> str:

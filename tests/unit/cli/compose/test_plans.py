@@ -111,7 +111,7 @@ def test_an_update_and_its_repetition(shop):
         "volume x would be backed up (another image for web)",
         "this deploy would be recorded (for --rollback)",
         "db would have to start (web depends on that)",
-        "deployment/web would be changed (it differs)",
+        "deployment/web would be changed",
         "the project's mounts and images would be recorded (the services have them now)",
         "db, web would have to be healthy (a failure would be undone)",
         "the state of the last deploy would be recorded (it has made its changes)",

@@ -71,7 +71,8 @@ class Deploys:
         self._file = file if is_edit and not outcome.says(REFUSED) else self._file
         # The same file may change sites and ports too, if somebody has changed those by hand.
         is_certain = before.releases() != after.releases() or (is_edit and _ways_in(before) != _ways_in(after))
-        has_tried = not outcome.has_succeeded and not outcome.says(REFUSED)
+        # A command that has failed, or has restored only the data, may leave all objects as they were.
+        has_tried = (not outcome.has_succeeded and not outcome.says(REFUSED)) or outcome.says("is restored to")
         is_deploy = verb == "up" and (is_certain or has_tried or _details(before) != _details(after))
         if verb == "up" and not added and _programs(before.releases()) != _programs(after.releases()):
             self._judge.violate("releases", verb, "a release has changed without a deploy in the history")
@@ -88,10 +89,10 @@ class Deploys:
     def targets(self):
         """What ran before the last deploy that was no rollback, for each one that may be that. None stands for none."""
         found = list[dict[str, Release] | None]()
-        last = self._list[-1] if self._list else None
+        back = next((each for each in self._list if each.number == self._list[-1].returned_to), None)
         for each in (each for each in reversed(self._list) if not each.is_rollback):
             # After a rollback that has gone further back, this one does not go forward again.
-            found.append(last.after if last and 0 < last.returned_to < each.number else each.before)
+            found.append(back.after if back and back.number < each.number else each.before)
             if each.is_certain:
                 return found
         return [*found, None]

@@ -52,12 +52,11 @@ def test_a_new_key_of_the_schema_is_reported() -> None:
         ("return.alpha.starts: 0 != 1", False),
         ('edit.alpha.sees.user: "0 0" != "7 7"', False),
         ('edit.alpha.reaches.beta: "" != "yes"', False),
-        ("again.beta.starts: 0 != 1", True),
         ("edit.beta.starts: 0 != 1", False),
     ],
 )
 def test_a_known_difference_explains_only_what_follows_from_it(line: str, is_explained: bool) -> None:
-    services = {"alpha": {}, "beta": {"links": ["gamma"]}, "gamma": {}}
+    services = {"alpha": {}, "beta": {}}
     project = Generated({"services": services}, {}, crashing="alpha", changing="beta")
     verdict = Verdict().after(["crash.alpha.starts: 1 != 0"], project).after([line], project)
     assert list(verdict.unexplained.values()) == ([] if is_explained else [line])

@@ -38,6 +38,7 @@ from cli.compose.load.definitions import fields_of
 from cli.compose.load.project import Project
 from cli.compose.mounted import Record
 from cli.compose.observe import claim_sources
+from cli.compose.observe.dry_runs import Action
 from cli.compose.observe.observation import Goal, Observed
 from cli.compose.ownership import Document
 from cli.compose.plan import rename_or_copy, rollback_point, untouched
@@ -116,7 +117,7 @@ def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp])
     if goal.scope.idle:
         return bool(demands.changed_workloads)
     changed = {name for name, step in demands.steps.items() if step.changes} - goal.converted.rehashed
-    changed.difference_update(demands.repeated)
+    changed -= {*demands.repeated, *(name for name, step in demands.steps.items() if step.action is Action.RUN_AGAIN)}
     changed -= {name_of(each) for each in goal.converted.shared if _only_switches_maintenance(each, goal.state)}
     current = goal.state.history.current
     is_edited = any(name not in stamps or stamps[name].source != old.source for name, old in current.stamps.items())

@@ -46,7 +46,10 @@ def present_entry(state: State) -> Entry:
     workloads = {name_of(each.document)[1]: each for each in last.workloads}
     shared = {name_of(each): each for each in last.shared}
     owned = (each for name, each in state.owned.items() if name[0] not in (*WORKLOADS, CRON_JOB, CLAIM))
-    shared |= {name_of(each): last_applied(state, each) for each in owned if not role_of(each)}
+    present = {name_of(each): last_applied(state, each) for each in owned if not role_of(each)}
+    # Variables and configs go with their workload's manifest. A `run` or a failed deploy may have written others.
+    mounted = set(references([each.document for each in last.workloads]))
+    shared |= {name: each for name, each in present.items() if name not in mounted or name not in shared}
     stamps = dict(current.stamps)
     for stored in (each for each in state.workloads if name_of(each) not in state.applied):
         name = name_of(stored)
@@ -56,8 +59,8 @@ def present_entry(state: State) -> Entry:
         if found is None or found[1] is not last:
             stamps.pop(name[1], None)
         workloads[name[1]] = found[0] if found else Workload(as_applied(stored, state.project), {})
-        if found:
-            shared |= {name_of(each): each for each in found[1].shared if name_of(each) in set(references(stored))}
+        objects = {name_of(each): each for each in found[1].shared} if found else present
+        shared |= {each: objects[each] for each in references(stored) if each in objects}
     revision = revision_of(state, shared, list(workloads.values()))
     return replace(current, packed=revision.pack(), stamps=stamps) if workloads else current
 

@@ -211,3 +211,15 @@ async def test_a_release_does_not_return_without_a_service_that_it_depends_on(sh
     await shop.apply("command: db", rest, ApplyOptions(renames={"db": "store"}), name="store")
     with pytest.raises(UserError, match="nothing was changed, because that deploy needs db"):
         await shop.roll_back()
+
+
+async def test_a_run_after_down_does_not_take_the_variables_of_the_last_deploy(shop):
+    for mode in ("one", "two"):
+        await shop.apply(f"volumes: [/data], command: {mode}, environment: {{MODE: {mode}}}")
+    await shop.delete(volumes=False)
+    service = "volumes: [/data], command: three, environment: {MODE: three}"
+    await shop.apply(service, options=ApplyOptions(services=["db"], idle=["db"]))
+    await shop.apply(service)
+    await shop.roll_back()
+    state = await read_state(shop.client)
+    assert variables_of(containers_of(state.workloads[0])[0], state.owned) == {"MODE": "two"}

@@ -308,8 +308,7 @@ async def run_once(
         deletes = not is_transient(error)
         if not deletes and await client.find(("Pod", name)) is not None:
             problem = f"the connection to {name} is lost. Its command goes on, without further input"
-            hint = f"`kybern compose ps -a` shows its exit code, and `kybern compose logs {run.service}` its output"
-            raise UserError(problem, hint) from error
+            raise UserError(problem, "`kybern compose ps -a` shows its exit code once it has ended") from error
         raise
     finally:
         # The pod of an interrupted command is deleted, so that the command does not continue unseen.

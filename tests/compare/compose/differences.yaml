@@ -4,7 +4,6 @@
 #   line:     a regular expression for the lines that it explains: `STEP.SERVICE.FACT: KYBERN != COMPOSE`
 #   service, project: it holds only if this expression is found in the JSON of that service, or of the whole file
 #   peer:     the same for the service that is to be reached
-#   unchanged: it does not hold for the service that the edit changes, in that step
 #   endless:  the service is restarted for ever
 #   diverges: the service now has other runs on the two sides, which explains what depends on them (verdict.py)
 

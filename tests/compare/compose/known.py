@@ -27,7 +27,6 @@ class Known(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     service: str = ""
     project: str = ""
     peer: str = ""
-    unchanged: bool = False
     diverges: bool = False
     endless: bool = False
 
@@ -41,8 +40,7 @@ def entries() -> tuple[Known, ...]:
 def explanation(line: str, project: Generated) -> Known | None:
     """The entry that covers a line `STEP.SERVICE.FACT: KYBERN != COMPOSE`."""
     service, whole = json.dumps(project.services.get(line.split(".")[1], {})), json.dumps(project.document)
-    is_changed = line.startswith(f"edit.{project.changing}.")
-    matching = (entry for entry in entries() if re.search(entry.line, line) and not (entry.unchanged and is_changed))
+    matching = (entry for entry in entries() if re.search(entry.line, line))
     peer = json.dumps(_peer(line, project))
     matching = (entry for entry in matching if re.search(entry.peer, peer))
     return next((e for e in matching if re.search(e.service, service) and re.search(e.project, whole)), None)

@@ -110,6 +110,8 @@ def unpack(packed: bytes) -> Revision | None:
         revision = msgspec.json.decode(zlib.decompressobj().decompress(packed, _MAX_UNPACKED_BYTES), type=Revision)
         # Every command reads the images, so workloads without them would stop even `down`.
         images_of(revision.documents)
+        for each in revision.documents:
+            msgspec.convert(each["spec"]["template"]["metadata"].get("annotations", {}), dict[str, str])
     except (zlib.error, msgspec.MsgspecError, AttributeError, KeyError, TypeError):
         return None
     # A rollback leaves the namespace alone.

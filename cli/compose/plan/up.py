@@ -126,7 +126,7 @@ def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp])
     if not is_edited:
         changed = {name for name in changed if name[0] != POLICY}
     if not current.number and not is_edited:
-        changed -= {name_of(each) for each in goal.converted.shared if _only_connects(each)}
+        changed = {name for name in changed if name[0] != "Service"}
     return bool(goal.removals.outdated or changed)
 
 
@@ -138,11 +138,6 @@ def _only_switches_maintenance(document: Document, state: State) -> bool:
     """
     last = state.last_manifests.get(name_of(document)) if document["kind"] == "Ingress" else None
     return last is not None and document != last and with_maintenance_of(document, last) == last
-
-
-def _only_connects(document: Document) -> bool:
-    """Return whether an object is a ClusterIP Service, which publishes nothing."""
-    return bool(document["kind"] == "Service" and document["spec"].get("type", "ClusterIP") == "ClusterIP")
 
 
 def _record_of(goal: Goal, applied: ConvertedProject, pins: dict[str, str]) -> Record:

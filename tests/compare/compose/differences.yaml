@@ -41,7 +41,7 @@
 
 - subject: Files outside of volumes after `stop`
   compose: They stay until the container is recreated.
-  kybern: A stopped service is on no server, so `start` begins with the image's files. `stop` says so.
+  kybern: A stopped service is on no server, so `start` begins with the image's files. `stop` says so. A finished task runs again with those too.
   line: '^(?!crash\.|restart\.).*sees\.seeded\.runs:'
   service: '^(?!.*/seeded)'
 

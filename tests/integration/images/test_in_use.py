@@ -59,7 +59,9 @@ async def test_an_image_stays_for_the_rollback_of_a_compose_project_that_is_down
 
     digest = (await world.push(saved("localhost/default/app:1", ONE))).digest
     pod = {"containers": [{"name": "app", "image": f"localhost/default/app:1@{digest}"}]}
-    workload = Workload({"kind": "Job", "metadata": {"name": "app"}, "spec": {"template": {"spec": pod}}}, {})
+    workload = Workload(
+        {"kind": "Job", "metadata": {"name": "app"}, "spec": {"template": {"metadata": {}, "spec": pod}}}, {}
+    )
     history = History(Entry(Revision([], [workload], Record(), []).pack()))
     await RecordDeploy("", history).run(Mock(client=Mock(project="shop", apply=create), history=History(), backups={}))
     await world.push(saved("localhost/default/app:1", TWO))

@@ -124,7 +124,6 @@ def _environment(pod: PodBuilder) -> None:
     outer = pod.building.project.variables
     values: dict[str, str | None] = {}
     own = fields.pairs("environment")
-    absent_files = []
     for entry in fields.sections("env_file"):
         path = Path(entry.text("path") or "")
         required = "required" not in entry or entry.flag("required")
@@ -132,11 +131,10 @@ def _environment(pod: PodBuilder) -> None:
             known = {k: v for part in (values, own, outer) for k, v in part.items() if v is not None}
             values |= env_file(path, known, raw=entry.text("format") == "raw")
         elif required:
-            pod.note("env_file", f"{path} does not exist, so its variables are missing")
-            absent_files.append(str(path))
+            pod.note("env_file", Blocker(f"{path} does not exist. Get the file, or give it `required: false`"))
     values |= own
     filled = {n: value_of(outer, n) if v is None else v for n, v in values.items()}
-    lost_variables.check(pod, filled, absent_files)
+    lost_variables.check(pod, filled)
     for name, value in filled.items():
         if value is not None and names.environment(name):
             pod.note("environment", f"{name!r} is not a valid variable name")

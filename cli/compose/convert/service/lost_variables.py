@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 
 from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.notes import Blocker
@@ -22,15 +22,12 @@ def is_credential(name: str) -> bool:
     return bool(_CREDENTIAL.search(name))
 
 
-def check(pod: PodBuilder, values: Mapping[str, str | None], absent_files: Sequence[str]) -> None:
-    """Add a blocking note if a missing `env_file` or an unset variable would remove a value that the service has.
+def check(pod: PodBuilder, values: Mapping[str, str | None]) -> None:
+    """Add a blocking note if an unset variable would remove a value that the service has.
 
     In `values`, None stands for a variable that is passed through from the shell, and is not set there.
     """
     present = list(present_variables(pod))
-    if absent_files and (lost := [entry["name"] for entry in present if entry["name"] not in values]):
-        problem = f"without {several(absent_files)}, the service would lose {several(lost)}"
-        pod.note("env_file", Blocker(f"{problem}. Get the file, or take it out of `env_file`"))
     # Leaving a variable unset is a usual way to switch an option off, so only credentials and connections count.
     secrets = [entry["name"] for entry in present if "valueFrom" in entry and entry["name"] in values]
     secrets = [name for name in secrets if is_credential(name) or _CONNECTION.search(name)]

@@ -56,7 +56,7 @@ def test_a_new_key_of_the_schema_is_reported() -> None:
     ],
 )
 def test_a_known_difference_explains_only_what_follows_from_it(line: str, is_explained: bool) -> None:
-    services = {"alpha": {}, "beta": {}}
+    services: dict[str, dict[str, str]] = {"alpha": {}, "beta": {}}
     project = Generated({"services": services}, {}, crashing="alpha", changing="beta")
     verdict = Verdict().after(["crash.alpha.starts: 1 != 0"], project).after([line], project)
     assert list(verdict.unexplained.values()) == ([] if is_explained else [line])

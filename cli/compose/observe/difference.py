@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from cli.compose import naming
+from cli.compose import inspected, naming
 from cli.compose.mounted import COPY_PREFIX
 from cli.compose.ownership import Document
 from kybern.api.helpers.volume_binding import SAME_NODE_AS, same_node_as
@@ -50,8 +50,9 @@ def differences(old: Document, new: Document) -> list[str]:
 
 def compose_keys(lines: Iterable[str]) -> list[str]:
     """Return the keys of a Compose file that differ, given a workload's `differences`."""
-    # The digest of the files and variables changes along with the fields that name them.
-    fields = [each.field for each in lines if isinstance(each, Difference) and not each.field.endswith(naming.CONTENTS)]
+    # The digest of the files and variables, and the facts about an image, change along with the fields that name them.
+    derived = naming.CONTENTS, inspected.ANNOTATION
+    fields = [each.field for each in lines if isinstance(each, Difference) and not each.field.endswith(derived)]
     keys = {_COMPOSE_KEYS.get(match[1], "") for match in map(_FIELD.match, fields) if match}
     return [*sorted(keys - {""}), *(["other settings"] if "" in keys and len(keys) > 1 else [])]
 

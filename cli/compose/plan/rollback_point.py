@@ -6,14 +6,14 @@ command does not apply, as with `run`. Its one-off pod can migrate data too, so 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from msgspec import structs
 
 from cli.compose import inspected
 from cli.compose.cluster.history import Entry, History
-from cli.compose.cluster.objects import images_of
+from cli.compose.cluster.objects import ObjectName, images_of, name_of
 from cli.compose.cluster.revisions import Revision, Stamp
 from cli.compose.cluster.rollout import pending
 from cli.compose.cluster.state import State
@@ -23,6 +23,7 @@ from cli.compose.execute.data import BackUp
 from cli.compose.images import registry_images
 from cli.compose.images.registry_images import Pins
 from cli.compose.observe.observation import Goal
+from cli.compose.ownership import Document
 from cli.compose.plan import what_ran
 from cli.compose.plan.data_at_risk import within_reach
 from cli.compose.releases import deploy_list
@@ -90,6 +91,13 @@ def record_deploy(
         entry, is_new = replace(entry, packed=current.packed), bool(updated) and current.is_applied
     else:
         is_new = changes or (bool(updated) and (not tried or tried != current.tried))
+    # The services are as the file has them, so an unfinished rollback to other pods was given up.
+    if not is_new and not goal.scope.idle and current.steps_back and not current.is_applied:
+        is_given_up = _templates(revision.documents) != _templates(current.workloads)
+        if is_given_up and not current.has_restored:
+            resumed = replace(history.previous, packed=entry.packed, stamps=stamps, backups={})
+            return replace(history, current=resumed, earlier=history.earlier[:-1])
+        is_new = is_given_up
     if not is_new and current != Entry():
         return replace(history, current=replace(entry, tried=() if changes and not goal.scope.idle else entry.tried))
     left = what_ran.present_entry(goal.state) if is_new else current
@@ -98,6 +106,10 @@ def record_deploy(
     is_down = entry is current and current.is_down
     entry = Entry(entry.packed, number, is_down=is_down, stamps=entry.stamps, tried=() if changes else tried)
     return deploy_list.with_deploy(history, left, entry)
+
+
+def _templates(workloads: Iterable[Document]) -> dict[ObjectName, Document]:
+    return {name_of(each): each["spec"]["template"] for each in workloads if each["kind"] != "Job"}
 
 
 def _pin_images(revision: Revision, pins: Pins, updated: Collection[str]) -> Revision:

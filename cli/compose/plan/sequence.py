@@ -18,7 +18,7 @@ class Operations:
 
     def add(self, *operations: Operation) -> None:
         """Append operations."""
-        self.all += operations
+        self.all.extend(operations)
 
     def tell(self, *lines: str) -> None:
         """Append an operation that prints each line."""

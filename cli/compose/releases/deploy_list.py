@@ -24,8 +24,10 @@ def with_deploy(history: History, left: Entry, entry: Entry) -> History:
     earlier = (
         [*history.earlier, left][-max(MAX_EARLIER, entry.steps_back) :] if left != Entry() else list(history.earlier)
     )
-    while sum(len(value) for each in earlier for value in each.data.values()) > MAX_CONTENT_BYTES - _RESERVE:
-        del earlier[0]
+    # If the Secret is too small, the oldest deploys lose their manifests, but never the target of this rollback.
+    for position in (n for n in range(len(earlier)) if n != len(earlier) - entry.steps_back):
+        if sum(len(value) for each in earlier for value in each.data.values()) > MAX_CONTENT_BYTES - _RESERVE:
+            earlier[position] = replace(earlier[position], packed=b"", stamps={})
     return replace(history, current=entry, earlier=tuple(earlier))
 
 

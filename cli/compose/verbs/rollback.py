@@ -60,7 +60,9 @@ async def roll_back(
     state.require_known_rules()
     position, target = await _choose(session, state, options)
     present = what_ran.present_entry(state)
-    names = {*(what_ran.running(state) if ran is None else ran), *state.history.current.starts}
+    # An unfinished rollback may have stopped services. After a `start` or `stop`, the user has decided what runs.
+    is_last = all(each.revision for each in session.lock.journal.deploys[-1:])
+    names = {*(what_ran.running(state) if ran is None else ran), *(state.history.current.starts if is_last else ())}
     names |= {name for (kind, name), each in state.owned.items() if kind == CRON_JOB and not is_stopped(each)}
     converted, chosen = earlier_pods.with_pods_of(
         target, present.revision or target, state, names, keeps_secrets=ran is None

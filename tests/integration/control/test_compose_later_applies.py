@@ -54,7 +54,7 @@ async def test_a_checkout_without_its_variables_does_not_take_them_from_a_servic
         await shop.apply(service)
     variables.write_text("WORD=\nTOKEN=\nDEBUG=")
     own.unlink()
-    with pytest.raises(UserError, match="would lose MODE"):
+    with pytest.raises(UserError, match=r"db\.env does not exist"):
         await shop.apply(service)
     own.touch()
     await shop.apply(service)

@@ -106,7 +106,7 @@ PLANTS = {
     ),
     "slow-update-cancels-the-next-backup": Plant(
         "cli.compose.plan.rollback_point:before_update",
-        "set(kept) if goal.scope.idle and update.follows_run else set()", "set(kept)",
+        "history.previous.backups if goal.scope.idle else ()", "history.previous.backups | before",
         LEAVING, "update without a backup",
     ),
     "move-in-again-uses-stale-data": Plant(

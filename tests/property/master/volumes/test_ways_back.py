@@ -1,12 +1,14 @@
 """Which backup `--rollback --with-data` takes after other rollbacks, and after commands that have not ended well."""
 
 import asyncio
+import json
+import random
 from unittest import mock
 
 import pytest
 
 from cli.compose.cluster.lock import read_journal
-from cli.compose.cluster.objects import images_of
+from cli.compose.cluster.objects import images_of, replicas_of
 from cli.compose.cluster.rollout import RolloutError
 from cli.compose.cluster.state import read_state
 from cli.compose.execute.data import Restore
@@ -126,5 +128,67 @@ def test_a_rollback_needs_no_backup_from_a_lost_node(tmp_path):
         await owner.type("up --rollback")
         assert await image(owner) == "postgres:1"
         await shop.bring_all_back()
+
+    scenario.play(0, script, COMPOSE)
+
+
+def test_a_full_history_does_not_drop_the_target_of_a_rollback(tmp_path):
+    async def script(rig, _shop):
+        owner, file = Owner(rig, tmp_path), tmp_path / "compose.yaml"
+        (tmp_path / "blob").write_bytes(random.Random(0).randbytes(500_000))
+        for version in (1, 2):
+            owner.edit(version)
+            project = json.loads(file.read_text()) | {"secrets": {"blob": {"file": "blob"}}}
+            project["services"]["web"]["secrets"] = ["blob"]
+            file.write_text(json.dumps(project))
+            await owner.type("up --wait")
+        await owner.type("up --rollback --to 1 --with-data")
+        assert await image(owner) == "postgres:1"
+
+    scenario.play(0, script, COMPOSE)
+
+
+def test_a_restore_is_repeated_once_its_rollback_was_given_up(tmp_path):
+    async def script(rig, _shop):
+        owner = Owner(rig, tmp_path)
+        await deploy(owner, 1, 2)
+        with failing_at(Apply, Killed):
+            await owner.type("up --rollback --to 1 --with-data")
+        await owner.type("start")
+        await owner.type("up -d")
+        assert any("volume data: restored" in line for line in await owner.type("up --rollback --to 1 --with-data"))
+
+    scenario.play(0, script, COMPOSE)
+
+
+def test_atomic_goes_back_at_its_second_attempt_if_its_rollback_was_killed(tmp_path):
+    apply = Apply.run
+
+    async def until_the_rollback(operation, context):
+        if context.history.current.steps_back:
+            raise Killed
+        await apply(operation, context)
+
+    async def script(rig, _shop):
+        owner = Owner(rig, tmp_path)
+        await deploy(owner, 1)
+        owner.edit(debug=1)
+        with failing_at(AwaitHealthy, RolloutError("db crashes", None, "")):
+            with mock.patch.object(Apply, "run", until_the_rollback):
+                await owner.type("up --atomic")
+            assert any(line.startswith("Returning to deploy 1") for line in await owner.type("up --atomic"))
+
+    scenario.play(0, script, COMPOSE)
+
+
+def test_a_rollback_that_was_cut_off_does_not_start_what_was_stopped_since(tmp_path):
+    async def script(rig, _shop):
+        owner = Owner(rig, tmp_path)
+        await deploy(owner, 1, 2)
+        with failing_at(Apply, Killed):
+            await owner.type("up --rollback")
+        await owner.type("stop web")
+        await owner.type("up --rollback")
+        assert [replicas_of(each) for each in (await read_state(owner.client)).workloads] == [1, 0]
 
     scenario.play(0, script, COMPOSE)

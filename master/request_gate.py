@@ -84,7 +84,7 @@ ANNOTATIONS: Mapping[str, Rule] = {
         Who.TENANT,
         claim=[
             IMPORTED_FROM, MOVED_OUT, RENAMED_TO, transfers.PROVISIONAL, VOLUME_HOLD, recovery.RESTORED_FROM,
-            volume_backups.KEPT_BACKUP, volume_backups.ROLLBACK_BACKUP,
+            volume_backups.KEPT_BACKUP, volume_backups.ROLLBACK_BACKUP, volume_backups.EARLIER_ROLLBACK_BACKUPS,
         ],
         namespace=[
             volume_backups.SCHEDULE, transfers.PRE_HOOK, transfers.POST_HOOK, transfers.HOOK_CONTAINER,

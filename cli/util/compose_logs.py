@@ -149,6 +149,8 @@ async def stay(
         for number in _STOP_SIGNALS:
             loop.remove_signal_handler(number)
         if code is None or ending.aborts(code):
+            if code is not None:
+                output.line("A container has exited, so all services are stopped.")
             await Lifecycle(client, output).stop(Scope(ending.services, project), grace)
         # The last lines are still on their way.
         await asyncio.wait([logs], timeout=_POLL_INTERVAL)

@@ -46,17 +46,30 @@ def entries(stored: Mapping[str, Mapping[str, bytes]]) -> list[dict[str, bytes]]
     # The way back counted only while the current deploy named the digest of its backups.
     mark = hashlib.sha256(msgspec.json.encode(_backups(way_back).claims, order="deterministic")).hexdigest()
     if current.get("way-back") == mark.encode():
-        older[decoded(way_back.get("number", b""), int) or 0] = way_back
-    listed = [older[number] for number in sorted(older)] + ([dict(stored[PREVIOUS])] if stored[PREVIOUS] else [])
-    if phase := _backups(current).phase:
+        older[_number(way_back)] = way_back
+    number, phase = _number(current), _backups(current).phase
+    # A rollback gave its entry the number of its target.
+    is_rollback = phase in ("returned", "restored") or 0 < number < _number(stored[PREVIOUS])
+    listed = [older[each] for each in sorted(older) if not each or each != number]
+    listed += [dict(stored[PREVIOUS])] if stored[PREVIOUS] else []
+    if phase or is_rollback:
         # The deploy is listed twice: as it was at its backups, and as it is after the `run` or the rollback.
-        position = len(listed) if phase == "used" else max(len(listed) - 1, 0)
+        position = max(len(listed) - 1, 0) if is_rollback else len(listed)
         listed.insert(position, dict(current))
-        current |= {"tried": b'["?"]'} if phase == "used" else {"steps-back": b"%d" % (len(listed) - position)}
+        current |= {"steps-back": b"%d" % (len(listed) - position)} if is_rollback else {"tried": b'["?"]'}
         current |= {"restored": b"true"} if phase == "restored" else {}
+    saved = _backups(current).claims if is_rollback else {}
     for entry, successor in pairwise([*listed, current]):
-        entry["last-backups"] = msgspec.json.encode(_backups(entry).claims or _without_backup(entry, successor))
+        lacking = _without_backup(entry, successor)
+        if saved and successor is current:
+            # The rollback has only undone an update, which could change no other claim than those that it saved.
+            lacking = {claim: "" for claim in lacking if claim in saved}
+        entry["last-backups"] = msgspec.json.encode(_backups(entry).claims or lacking)
     return [*listed, current]
+
+
+def _number(entry: Mapping[str, bytes]) -> int:
+    return decoded(entry.get("number", b""), int) or 0
 
 
 def _backups(entry: Mapping[str, bytes]) -> _Backups:

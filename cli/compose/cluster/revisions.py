@@ -111,7 +111,8 @@ def unpack(packed: bytes) -> Revision | None:
         # Every command reads the images, so workloads without them would stop even `down`.
         images_of(revision.documents)
         for each in revision.documents:
-            msgspec.convert(each["spec"]["template"]["metadata"].get("annotations", {}), dict[str, str])
+            metadata = each["spec"]["template"]["metadata"]
+            msgspec.convert([metadata.get(part, {}) for part in ("labels", "annotations")], list[dict[str, str]])
     except (zlib.error, msgspec.MsgspecError, AttributeError, KeyError, TypeError):
         return None
     # A rollback leaves the namespace alone.

@@ -74,9 +74,17 @@ class State:
 
     @property
     def applied(self) -> Mapping[ObjectName, Document]:
-        """The manifests of the last deploy, or none if not all of them were applied or `down` has followed."""
+        """The manifests of the last deploy, or none if the cluster may have others."""
         current = self.history.current
-        return self.last_manifests if current.is_applied and not current.is_down else {}
+        return self.last_manifests if current.is_applied and not current.is_down and not self.is_copied else {}
+
+    @property
+    def is_copied(self) -> bool:
+        """Whether the last deploy was made in another namespace. The restore may have taken ports from its objects."""
+        return any(
+            each["metadata"].get("namespace", self.namespace) != self.namespace
+            for each in self.history.current.workloads
+        )
 
     @property
     def stamped(self) -> dict[str, tuple[Stamp, Document]]:

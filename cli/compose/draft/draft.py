@@ -24,6 +24,7 @@ from cli.compose.cluster.parents import Inheritance
 from cli.compose.cluster.revisions import Stamp
 from cli.compose.cluster.state import State
 from cli.compose.convert.conversion import ConvertedProject, convert
+from cli.compose.convert.service import tmpfs
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.draft import container_data, kept_workloads, partial_apply, support, unchanged
 from cli.compose.draft.partial_apply import Scope
@@ -127,7 +128,9 @@ class Draft:
             Note("", "services", f"the pods of {names} stay as an earlier Kybern made them, {_STAYS}", Weight.REMARK)
         ]
         for new in (document for document in fresh if name_of(document) in kept):
-            if paths := several(list(unchanged.left_out(new, kept[name_of(new)]))):
+            if paths := several(
+                [each for each in unchanged.left_out(new, kept[name_of(new)]) if each != tmpfs.SHARED_MEMORY]
+            ):
                 notes.append(Note(name_of(new)[1], "volumes", f"it runs without {paths}, {_STAYS}", Weight.DATA))
             if support.extras_of(new).files and not support.extras_of(kept[name_of(new)]).files:
                 text = f"its mounted files lack their modes and owners, {_STAYS}"

@@ -109,7 +109,8 @@ class Delete(Operation):
     is_silent: bool = False
 
     def describe(self) -> str:
-        return f"{format_name(self.name)} would be removed"
+        line = f"{format_name(self.name)} would be removed"
+        return Detail(line) if self.is_silent and self.name[0] in WORKLOADS else line
 
     def summary(self) -> str:
         return "" if self.is_silent else f"{format_name(self.name)} removed"

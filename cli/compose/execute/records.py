@@ -23,7 +23,8 @@ from cli.compose.notes import Note, Weight
 from cli.compose.ownership import RECORD, ROLE
 from cli.compose.releases import deploy_list
 from cli.compose.releases.versions import versions_of
-from kybern.api.records.backups.volume_backups import ROLLBACK_BACKUP
+from cli.shared.reporting import Detail
+from kybern.api.records.backups.volume_backups import EARLIER_ROLLBACK_BACKUPS, ROLLBACK_BACKUP
 from kybern.images.manifests import PREVIOUS_IMAGE
 
 
@@ -86,9 +87,11 @@ class RecordDeploy(Operation):
 
     async def run(self, context: Context) -> None:
         history = deploy_list.with_backups(self.history, ((c, context.backups.get(c, "")) for c in self.claims))
-        for claim in context.backups.keys() & self.claims:
-            ids = " ".join(filter(None, (entry.backups.get(claim) for entry in history.earlier)))
-            await Mark(self.cause, (CLAIM, claim), "annotations", {ROLLBACK_BACKUP: ids}).run(context)
+        for claim in (claim for claim in self.claims if history.previous.backups.get(claim)):
+            # The oldest come first, because a list is longer than the masters allow only for a rollback to its oldest.
+            *earlier, last = filter(None, (entry.backups.get(claim) for entry in history.earlier))
+            ids = {ROLLBACK_BACKUP: last, EARLIER_ROLLBACK_BACKUPS: " ".join(earlier) or None}
+            await Mark(self.cause, (CLAIM, claim), "annotations", ids).run(context)
         await _write(context, history)
 
 
@@ -97,6 +100,9 @@ class RecordRollback(RecordDeploy):
     """Records a rollback. That makes its plan a deploy in the journal, even if no object changes."""
 
     effect = Effect.CHANGE
+
+    def describe(self) -> str:
+        return Detail("this rollback would be recorded")
 
 
 @dataclass(frozen=True)

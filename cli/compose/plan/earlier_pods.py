@@ -35,6 +35,7 @@ from cli.compose.plan.changes import variables_of
 from cli.compose.plan.what_ran import revision_of
 from cli.shared.writers import is_stopped, replicas_before
 from kybern.api.records.compose import isolation
+from kybern.claims.folders import folders_in, mounts_of
 from kybern.formatting import several
 
 _URL_WITH_PASSWORD = re.compile(r"://[^/@:]*:[^/@]+@")
@@ -64,6 +65,8 @@ def with_pods_of(
             workloads += [workload] if name in stored else []
             continue
         document = _with_present_access(earlier[name].document, stored.get(name, workload.document), workload.document)
+        if any(each["metadata"].get("namespace") != state.namespace for each in target.documents):
+            _spare_original(document, workload.document)
         secrets = _changed_secrets(document, workload.document, old_objects, state) if keeps_secrets else {}
         for service, entries in secrets.items():
             text = f"it keeps the present {several(list(entries))}, because a rollback changes no secret. `up -d` does"
@@ -103,7 +106,7 @@ def _with_present_access(old: Document, stored: Document, present: Document) -> 
     if replicas_of(old) is not None and replicas_of(stored) is not None:
         document["spec"]["replicas"] = replicas_of(stored) or replicas_before(stored) or replicas_of(present)
     template, now = document["spec"]["template"], present["spec"]["template"]
-    template["metadata"]["labels"] = now["metadata"]["labels"]
+    template["metadata"]["labels"] = now["metadata"].get("labels", {})
     if template["spec"].get("hostNetwork") != now["spec"].get("hostNetwork"):
         # The sysctls in the security context depend on the network too.
         for key in ("hostNetwork", "dnsPolicy", "securityContext"):
@@ -116,10 +119,18 @@ def _with_present_access(old: Document, stored: Document, present: Document) -> 
             container["ports"] = list(ports_now[container["name"]])
     # A port that was only published or closed since is no reason to replace the pods.
     return (
-        {**document, "spec": {**document["spec"], "template": now}}
+        {**document, "spec": {**document["spec"], "template": copy.deepcopy(now)}}
         if _without_ports(template) == _without_ports(now)
         else document
     )
+
+
+def _spare_original(old: Document, present: Document) -> None:
+    """Let a workload from another namespace's deploy only read the folders that the present one does not write to."""
+    written = {each.place for each in folders_in([present]) if each.writes}
+    spared = {each.volume for each in folders_in([old]) if each.writes and each.place not in written}
+    for mount in (each for each in mounts_of(old["spec"]["template"]["spec"]) if each["name"] in spared):
+        mount["readOnly"] = True
 
 
 def _without_ports(template: Document) -> Document:

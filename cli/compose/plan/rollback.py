@@ -85,7 +85,7 @@ def plan_rollback(goal: Goal, seen: Observed, way: Return, number: int) -> Plan:
         operations.add(BackUp("the rollback can change it", claims, is_required=False, is_urgent=True))
     revision = earlier_pods.with_returned(way.present.revision or way.revision, goal.converted, state)
     history = _with_rollback(history, way, revision, number, is_cut_off=is_cut_off)
-    operations.add(RecordRollback("for a further --rollback", history, claims))
+    operations.add(RecordRollback("so that it can be finished", history, claims))
     if way.proof is not None:
         operations.add(*way.proof.operations(state))
     elif way.backups:

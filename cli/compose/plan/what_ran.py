@@ -54,15 +54,21 @@ def present_entry(state: State) -> Entry:
     for stored in (each for each in state.workloads if name_of(each) not in state.applied):
         name = name_of(stored)
         known = [(each, source) for source in (last, before) for each in source.workloads if has_pods_of(each, stored)]
+        known = [] if state.is_copied else known
         # If both deploys fit, one has only added fields, which the stored workload has.
         found = max(known, key=lambda pair: len(json.encode(pair[0].document)), default=None)
         if found is None or found[1] is not last:
             stamps.pop(name[1], None)
-        workloads[name[1]] = found[0] if found else Workload(as_applied(stored, state.project), {})
+        workloads[name[1]] = found[0] if found else _as_stored(stored, workloads.get(name[1]), state)
         objects = {name_of(each): each for each in found[1].shared} if found else present
         shared |= {each: objects[each] for each in references(stored) if each in objects}
     revision = revision_of(state, shared, list(workloads.values()))
     return replace(current, packed=revision.pack(), stamps=stamps) if workloads else current
+
+
+def _as_stored(stored: Document, recorded: Workload | None, state: State) -> Workload:
+    document = as_applied(stored, state.project)
+    return replace(recorded, document=document) if recorded else Workload(document, {})
 
 
 def has_pods_of(workload: Workload, stored: Document) -> bool:

@@ -11,10 +11,10 @@ from dataclasses import replace
 
 from cli.compose.cluster.history import Entry, History
 from cli.compose.convert.service.pod_builder import MAX_CONTENT_BYTES
-from kybern.api.records.backups.volume_backups import MAX_ROLLBACK_BACKUPS
+from kybern.api.records.backups.volume_backups import MAX_EARLIER_ROLLBACK_BACKUPS
 
-# A rollback to the oldest deploy keeps one more, because it needs its target until it has ended.
-MAX_EARLIER = MAX_ROLLBACK_BACKUPS - 1
+# A rollback to the oldest deploy keeps more, because it needs its target until it has ended.
+MAX_EARLIER = MAX_EARLIER_ROLLBACK_BACKUPS
 # The room that is left in the Secret for the ids of the new backups.
 _RESERVE = 20_000
 

@@ -129,7 +129,8 @@ async def chosen(client: ProjectClient, service: str, index: int) -> Container:
         found = await _await_start(client, service, index)
     if not (found := replicas(found, service, index)):
         hint = f"`kybern compose ps -a` says why, and `kybern compose run --rm {service} COMMAND` starts a container"
-        raise UserError(f"the service {service} is not running", hint)
+        old = any(each.service == service and each.state == "running" for each in await containers(client))
+        raise UserError(f"the {'newest release of' if old else 'service'} {service} is not running", hint)
     return found[0]
 
 

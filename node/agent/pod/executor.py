@@ -40,6 +40,7 @@ from node.agent.prober.worker import ProbeResult
 from node.agent.state.failures import ActionError, truncate_message
 from node.agent.state.model import (
     COMMANDED_LABEL,
+    EXCUSED_LABEL,
     IMAGE_REF_LABEL,
     MAX_GRACE_SECONDS,
     ROUND_LABEL,
@@ -407,6 +408,7 @@ class ActionExecutor:
             IMAGE_REF_LABEL: repository_digest(spec.image, digests_of(spec.image, image)),
             ROUND_LABEL: str(action.round),
             COMMANDED_LABEL: str(action.commanded),
+            EXCUSED_LABEL: str(action.excused),
             own_files.LABEL: inode,
         }
         image_id = image.id if attempts else id_if_renamed(image)
@@ -437,7 +439,8 @@ class ActionExecutor:
         # Compose runs the hook when it starts a container, and knows nothing of a restart after a crash.
         is_automatic = container.attempt > commanded_attempt(container)
         last = newest(earlier)
-        has_run = has_files and is_automatic and last is not None and last.id not in self.post_start_pending
+        was_started = last is not None and last.started_at is not None and last.id not in self.post_start_pending
+        has_run = has_files and is_automatic and was_started
         if spec.lifecycle is not None and spec.lifecycle.post_start is not None and not has_run:
             await self._set_post_start_pending(container.id, pending=True)
         try:

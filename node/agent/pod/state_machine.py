@@ -39,6 +39,7 @@ from node.agent.state.model import (
     TearDown,
     commanded_attempt,
     container_key,
+    excused_attempts,
     failure_key,
     is_live,
     is_sidecar,
@@ -392,7 +393,9 @@ def _start(facts: PodFacts, sandbox: Sandbox, spec: ContainerSpec) -> StartConta
         wait = next_backoff(latest) if latest.sandbox_id == sandbox.id else 0.0
         is_requested = latest.labels.get(STOPPED_LABEL) == STOPPED_ON_REQUEST
         commanded = latest.attempt + 1 if is_requested else commanded_attempt(latest)
-        return StartContainer(sandbox, spec, latest.attempt + 1, wait, current_round(facts), commanded)
+        excused = commanded if is_requested else excused_attempts(latest)
+        excused += 1 if latest.sandbox_id != sandbox.id and not is_requested else 0
+        return StartContainer(sandbox, spec, latest.attempt + 1, wait, current_round(facts), commanded, excused)
     return StartContainer(sandbox, spec, 0, 0.0, current_round(facts))
 
 

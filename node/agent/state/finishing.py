@@ -11,7 +11,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from kybern.api.records.compose.finished_pods import is_final
-from node.agent.state.model import STOPPED_LABEL, PodFacts, commanded_attempt
+from node.agent.state.model import STOPPED_LABEL, PodFacts, excused_attempts
 from node.runtime.interface import Container, ContainerState
 
 _CONFIRMATION = timedelta(seconds=3)
@@ -27,7 +27,7 @@ def stays_ended(facts: PodFacts, container: Container | None) -> bool:
         and any(spec.name == container.name for spec in facts.pod.spec.containers)
         and not container.labels.get(STOPPED_LABEL)
         and is_final(
-            facts.pod.metadata.annotations, container.exit_code, container.attempt - commanded_attempt(container)
+            facts.pod.metadata.annotations, container.exit_code, container.attempt - excused_attempts(container)
         )
     )
 

@@ -21,6 +21,8 @@ BACKOFF_LABEL = "kybern.io/backoff"
 ROUND_LABEL = "kybern.io/round"
 # The last attempt that a command has started: 0, or one that `kybern compose restart` has asked for.
 COMMANDED_LABEL = "kybern.io/commanded"
+# How many attempts before this one do not count towards a limit of restarts: a command or a reboot has ended them.
+EXCUSED_LABEL = "kybern.io/excused"
 # Added to what is seen of a container that the agent itself has stopped so that it starts again: why it did.
 STOPPED_LABEL = "kybern.io/stopped"
 # The pod wants another one: it starts whatever the restart policy says.
@@ -238,6 +240,8 @@ class StartContainer:
     round: int = 0
     # For COMMANDED_LABEL.
     commanded: int = 0
+    # For EXCUSED_LABEL.
+    excused: int = 0
 
     @property
     def key(self) -> str:
@@ -438,7 +442,16 @@ def round_of(container: Container) -> int | None:
 
 def commanded_attempt(container: Container) -> int:
     """What its COMMANDED_LABEL says."""
-    text = container.labels.get(COMMANDED_LABEL, "")
+    return _count(container, COMMANDED_LABEL)
+
+
+def excused_attempts(container: Container) -> int:
+    """What its EXCUSED_LABEL says."""
+    return _count(container, EXCUSED_LABEL)
+
+
+def _count(container: Container, label: str) -> int:
+    text = container.labels.get(label, "")
     return int(text) if text.isdecimal() and len(text) < 10 else 0
 
 

@@ -39,9 +39,9 @@
   kybern: It follows from the pod's address. The apply says so.
   line: 'sees\.mac: "" !='
 
-- subject: Files outside of volumes after `stop`
+- subject: Files outside of volumes once a service has stopped or finished
   compose: They stay until the container is recreated.
-  kybern: A stopped service is on no server, so `start` begins with the image's files. `stop` says so. A finished task runs again with those too.
+  kybern: Such a service is on no server, so it begins again with the image's files, and `cp` reaches only its volumes. `stop` says so.
   line: '^(?!crash\.|restart\.).*sees\.seeded\.runs:'
   service: '^(?!.*/seeded)'
 

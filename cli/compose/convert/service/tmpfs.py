@@ -9,7 +9,7 @@ from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.load.fields import Fields, quantity
 from kybern.api.records.compose.like_docker import MAX_ID, SHARED_MEMORY_BYTES, TmpfsOptions
 
-_SHARED_MEMORY = "/dev/shm"  # noqa: S108 - a path in the container
+SHARED_MEMORY = "/dev/shm"  # noqa: S108 - a path in the container
 _MAX_MODE = 0o7777
 _VALUES = ("size", "mode", "uid", "gid")
 _FLAGS = ("", "defaults", "ro", "rw", "exec", "noexec", "nosuid", "nodev", "relatime")
@@ -26,7 +26,7 @@ def read(pod: PodBuilder) -> None:
         options = TmpfsOptions(_mode(values), _id(values, "uid"), _id(values, "gid"), _flag(words, "exec", "noexec"))
         _mount(pod, path.rstrip("/") or "/", values.size("size"), options, read_only=bool(_flag(words, "ro", "rw")))
     if size := pod.fields.size("shm_size"):
-        _mount(pod, _SHARED_MEMORY, size, TmpfsOptions(), read_only=False)
+        _mount(pod, SHARED_MEMORY, size, TmpfsOptions(), read_only=False)
 
 
 def mount(pod: PodBuilder, target: str, fields: Fields, *, read_only: bool) -> None:
@@ -36,8 +36,8 @@ def mount(pod: PodBuilder, target: str, fields: Fields, *, read_only: bool) -> N
 
 def keep_shared_memory_apart(pod: PodBuilder) -> None:
     """Give a container its own /dev/shm, of Docker's size, unless it mounts one. Otherwise it would get its pod's."""
-    if all(each["mountPath"] != _SHARED_MEMORY for each in pod.container.get("volumeMounts", ())):
-        _mount(pod, _SHARED_MEMORY, SHARED_MEMORY_BYTES, TmpfsOptions(), read_only=False)
+    if all(each["mountPath"] != SHARED_MEMORY for each in pod.container.get("volumeMounts", ())):
+        _mount(pod, SHARED_MEMORY, SHARED_MEMORY_BYTES, TmpfsOptions(), read_only=False)
 
 
 def _mount(pod: PodBuilder, path: str, size: int | None, options: TmpfsOptions, *, read_only: bool) -> None:

@@ -34,10 +34,12 @@ SCHEDULE = "backup.kybern.io/schedule"
 UNFINISHED = "backup.kybern.io/unfinished"
 # The id of the backup that the claim's owner keeps from expiring.
 KEPT_BACKUP = "backup.kybern.io/keep"
-# The ids of the backups from before the last deploys of a Compose project, between spaces. They do not expire either.
-# Unlike `KEPT_BACKUP`, this annotation is restored with the claim, because the project's restored history names them.
+# The id of the backup from before the last update of a Compose project, and those from before earlier ones, between
+# spaces. They do not expire either. Unlike `KEPT_BACKUP`, these annotations are restored with the claim, because the
+# project's restored history names those backups.
 ROLLBACK_BACKUP = "backup.kybern.io/rollback"
-MAX_ROLLBACK_BACKUPS = 11
+EARLIER_ROLLBACK_BACKUPS = "backup.kybern.io/earlier-rollbacks"
+MAX_EARLIER_ROLLBACK_BACKUPS = 10
 
 # The beginning of a backup's error message when no destination is configured.
 NO_DESTINATION = "backups have no destination"
@@ -166,8 +168,8 @@ def kept_backups(claims: Iterable[Object]) -> dict[str, Collection[str]]:
     kept: dict[str, Collection[str]] = {}
     for claim in claims:
         values = claim.metadata.annotations
-        for_rollbacks = values.get(ROLLBACK_BACKUP, "").split()[-MAX_ROLLBACK_BACKUPS:]
-        kept[claim.uid] = [*filter(None, [values.get(KEPT_BACKUP)]), *for_rollbacks]
+        earlier = values.get(EARLIER_ROLLBACK_BACKUPS, "").split()[:MAX_EARLIER_ROLLBACK_BACKUPS]
+        kept[claim.uid] = [*filter(None, map(values.get, (KEPT_BACKUP, ROLLBACK_BACKUP))), *earlier]
     return kept
 
 

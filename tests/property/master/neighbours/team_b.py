@@ -38,7 +38,7 @@ _ANNOTATIONS = {
     volume_backups.SCHEDULE: ["* * * * *", "never", "nonsense"], SAME_NODE_AS: _NAMES, SELECTED_NODE: _NODES,
     volume_backups.LAST_BACKUP: [_FORGED], volume_backups.UNFINISHED: [_FORGED], transfers.RESULT: [_FORGED],
     transfers.REQUEST_REVISION: ["0"], transfers.REQUEST_TENANT: [None], volume_backups.KEPT_BACKUP: ["00000001"],
-    volume_backups.ROLLBACK_BACKUP: ["00000001"],
+    volume_backups.ROLLBACK_BACKUP: ["00000001"], volume_backups.EARLIER_ROLLBACK_BACKUPS: ["00000001 00000002"],
 }  # fmt: skip
 _OF_PODS = {
     transfers.PRE_HOOK: ["", "sleep 3600"], transfers.POST_HOOK: ["", "false"], transfers.HOOK_CONTAINER: ["nobody"],

@@ -66,7 +66,7 @@ def with_pods_of(
             continue
         document = _with_present_access(earlier[name].document, stored.get(name, workload.document), workload.document)
         if any(each["metadata"].get("namespace") != state.namespace for each in target.documents):
-            _spare_original(document, workload.document)
+            _spare_original(document, stored.get(name, workload.document))
         secrets = _changed_secrets(document, workload.document, old_objects, state) if keeps_secrets else {}
         for service, entries in secrets.items():
             text = f"it keeps the present {several(list(entries))}, because a rollback changes no secret. `up -d` does"

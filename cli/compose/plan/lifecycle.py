@@ -252,7 +252,10 @@ def _start_one(state: State, name: ObjectName, again: Collection[ObjectName], pe
     workload = state.owned[name]
     if not _starting(state, [name], again):
         yield from restart_finished_replicas(workload)
-    elif has_ended(workload) and name[0] == "Job":
+        return
+    if has_ended(workload):
+        yield Tell("", f"{name[1]} had ended, so it begins with its image's files outside of volumes.")
+    if has_ended(workload) and name[0] == "Job":
         yield from _run_again(state, name)
     else:
         yield Start("", name, _replicas(state, name), workload=workload, peers=peers)

@@ -24,6 +24,8 @@ class Ending:
     exit_code_from: str = ""
     # As in Compose, only the services that the user has named count, and not their dependencies.
     named: Sequence[str] = ()
+    # The tasks that another service waits for. Their success is what lets the run begin, so it does not end it.
+    awaited: Sequence[str] = ()
     began: datetime = field(default_factory=lambda: datetime.now(UTC))
     # How often each container had ended before.
     before: Mapping[tuple[str, str, datetime | None], int] = field(default_factory=dict)
@@ -47,6 +49,8 @@ class Ending:
         """Return the containers whose exit makes the command stop the other services. Pure."""
         own = self._watched(found)
         ended = [each for each in own if each.created_at and each.ends > self.before.get(_key(each), 0)]
+        awaited = {naming.label(name) for name in self.awaited if name != self.exit_code_from}
+        ended = [each for each in ended if each.exit_code or each.service not in awaited]
         return [each for each in ended if self.on_exit or (self.on_failure and each.exit_code)]
 
     def _watched(self, found: Sequence[Container]) -> list[Container]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 
 from cli.compose.errors import ComposeError
-from cli.compose.load.definitions import restarts_with
+from cli.compose.load.definitions import fields_of, restarts_with
 from cli.compose.load.project import LoadOptions, Project, did_you_mean, load
 from kybern.document import Document
 
@@ -46,6 +46,12 @@ def possible_tests(project: Project) -> list[str]:
     """
     needed = {name for service in project.services.values() for name in needs(service)}
     return [name for name, service in project.services.items() if name not in needed and not service.get("restart")]
+
+
+def awaited_tasks(project: Project, names: Iterable[str]) -> list[str]:
+    """Return the services that must complete before one of these starts."""
+    entries = (entry for name in names for entry in fields_of(project, name).named("depends_on").items())
+    return [name for name, entry in entries if entry.text("condition") == "service_completed_successfully"]
 
 
 def with_restarted(project: Project, names: Iterable[str]) -> list[str]:

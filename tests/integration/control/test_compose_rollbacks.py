@@ -1,6 +1,7 @@
 """Where a rollback lands, and what it leaves as it is."""
 
 import asyncio
+from dataclasses import replace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -223,3 +224,22 @@ async def test_a_run_after_down_does_not_take_the_variables_of_the_last_deploy(s
     await shop.roll_back()
     state = await read_state(shop.client)
     assert variables_of(containers_of(state.workloads[0])[0], state.owned) == {"MODE": "two"}
+
+
+async def test_a_rollback_in_a_copy_takes_no_port_or_folder_that_the_restore_has_withheld(shop):
+    rest = "volumes: {nas: {driver_opts: {type: nfs, o: 'addr=192.0.2.1', device: ':/x'}}}"
+    for release in ("one", "two"):
+        ports = "ports: [{target: 80, published: '8001', mode: host}]"
+        await shop.apply(f"restart: always, command: {release}, {ports}, volumes: ['nas:/{release}']", rest)
+    await shop.world.client.create(RESOURCES["Namespace"], {"metadata": {"name": "copy"}})
+    copy = replace(shop, client=replace(shop.client, namespace="copy"))
+    for document in await shop.client.labelled("Secret", "Deployment", "StatefulSet"):
+        for container in containers_of(document) if document["kind"] != "Secret" else ():
+            del container["ports"][0]["hostPort"]
+            container["volumeMounts"][0]["readOnly"] = True
+        metadata = {key: document["metadata"][key] for key in ("name", "labels")}
+        await copy.client.apply({**document, "metadata": metadata}, force=False)
+    await copy.roll_back(force=True)
+    (container,) = containers_of((await read_state(copy.client)).workloads[0])
+    assert (container["args"], "hostPort" in container["ports"][0]) == (["one"], False)
+    assert container["volumeMounts"][0]["readOnly"]

@@ -200,7 +200,7 @@ class Owner:
         # A release cannot come back without the database under the name that it knows.
         hosts = {each["web"].variables["DATABASE_HOST"] for each in targets if each and "web" in each}
         may_refuse = outcome.says(REFUSED) and any(
-            not self._view().get("Service", host) for host in filter(None, hosts)
+            not self._view().get("StatefulSet", host) for host in filter(None, hosts)
         )
         self._check_landing(operation, outcome, [None] if may_refuse else targets)
         if worked and outcome.has_succeeded and self._view().works():

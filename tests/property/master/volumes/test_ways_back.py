@@ -192,3 +192,13 @@ def test_a_rollback_that_was_cut_off_does_not_start_what_was_stopped_since(tmp_p
         assert [replicas_of(each) for each in (await read_state(owner.client)).workloads] == [1, 0]
 
     scenario.play(0, script, COMPOSE)
+
+
+def test_the_oldest_backup_outlasts_two_rollbacks_to_its_deploy(tmp_path):
+    async def script(rig, _shop):
+        owner = Owner(rig, tmp_path)
+        await deploy(owner, *range(1, 12))
+        await owner.type("up --rollback --to 1 --wait")
+        assert any("data: restored" in line for line in await owner.type("up --rollback --to 1 --with-data --wait"))
+
+    scenario.play(0, script, COMPOSE)

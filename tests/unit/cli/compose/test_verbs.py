@@ -8,6 +8,7 @@ import io
 import os
 import subprocess
 import tarfile
+from dataclasses import replace
 from datetime import UTC, datetime
 from subprocess import PIPE
 from unittest.mock import AsyncMock, Mock
@@ -165,6 +166,10 @@ def test_an_attached_up_ends_with_the_code_of_a_container_that_has_ended_since()
     assert ending.exit_code([db, tests]) == 3
     assert ending.causes([db, tests]) == [tests]
     assert Ending(["db", "tests"]).exit_code([db, tests]) is None
+    migrated = replace(db, state="exited", exit_code=0)
+    running = replace(tests, state="running")
+    assert Ending(["db", "tests"], True, exit_code_from="tests").exit_code([migrated, running]) == 143
+    assert Ending(["db", "tests"], True, exit_code_from="tests", awaited=["db"]).exit_code([migrated, running]) is None
 
 
 @pytest.mark.parametrize(("mode", "kept"), [(0o755, 0o755), (0o600, 0o600), (0o4711, 0o711)])

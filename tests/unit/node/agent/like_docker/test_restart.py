@@ -225,3 +225,19 @@ def test_a_hook_cannot_be_root_in_a_container_that_must_not(tmp_path: Path, user
         assert not node.runtime.commands
 
     scenario(tmp_path, steps)
+
+
+def test_reboots_do_not_use_up_the_restarts(tmp_path):
+    async def steps(node):
+        await begin(node, LIKE_DOCKER | {finished_pods.RESTART: "on-failure", finished_pods.MAX_RESTARTS: "2"})
+        await files_after(node, 0)
+        for restarts in (1, 2):
+            await node.stop()
+            node.runtime.restore(kill=True)
+            node.start()
+            await files_after(node, restarts)
+        node.runtime.finish(current_id(node), 1)
+        await asyncio.sleep(900)
+        assert node.entry("p")["ready"]
+
+    scenario(tmp_path, steps)

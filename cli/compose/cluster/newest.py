@@ -64,10 +64,20 @@ def _pods_of(workload: Document, documents: Sequence[Document]) -> list[Document
     elif (revision := max(_owned(workload, REVISIONS[kind], documents), key=_number, default=None)) is None:
         return []
     elif kind == "Deployment":
-        return list(_owned(revision, "Pod", documents))
+        # A Deployment that stops first gets its new ReplicaSet only when the old pods are gone.
+        status = workload.get("status", {})
+        is_settled = workload["spec"].get("paused") or status.get("updatedReplicas", 0) == status.get("replicas")
+        is_newest = is_settled or _content(revision) == _content(workload)
+        return list(_owned(revision, "Pod", documents)) if is_newest else []
     else:
         mark = revision["metadata"]["labels"].get(_HASH)
     return [pod for pod in _owned(workload, "Pod", documents) if pod["metadata"]["labels"].get(_HASH) == mark]
+
+
+def _content(owner: Document) -> tuple[object, object]:
+    """Return the parts of a pod template that a ReplicaSet has in common with its Deployment. It adds a label."""
+    template = owner["spec"]["template"]
+    return template["spec"], template["metadata"].get("annotations") or {}
 
 
 def _has_run(container: Document) -> bool:

@@ -236,8 +236,14 @@ def up(
         # A service is replaced with its dependencies, also if it has not changed itself.
         options = replace(options, services=started if names else (), recreate=Recreate.ALWAYS)
     stays = not (is_detached or no_start or options.dry_run)
-    first = service_selection.awaited_tasks(project, started)
-    ending = attached.Ending(started, on_exit or bool(exit_code_from), on_failure, exit_code_from, names, first)
+    ending = attached.Ending(
+        started,
+        on_exit or bool(exit_code_from),
+        on_failure,
+        exit_code_from,
+        names,
+        service_selection.awaited_tasks(project, started),
+    )
     if stays:
         ending = selection.act(project.name, lambda client, _: ending.from_now(client))
     apply_project(selection, project, options, choices, all_notes=all_notes)

@@ -152,7 +152,11 @@ class Draft:
         for document in (each.document for each in applied.workloads):
             name = name_of(document)[1]
             old, wanted = self.state.stamped.get(name), asked.get(name)
-            if wanted is not None and (name_of(wanted) in same or kept_workloads.has_pods_of(document, wanted)):
+            last = same.get(name_of(wanted)) if wanted is not None else None
+            # A deploy that was cut off has stamped workloads that it never applied, and this one may leave them alone.
+            if last is not None and self.state.history.unfinished and not kept_workloads.has_pods_of(document, last):
+                continue
+            if wanted is not None and (last is not None or kept_workloads.has_pods_of(document, wanted)):
                 stamps[name] = new[name]
             elif old is not None and kept_workloads.has_pods_of(document, old[1]):
                 stamps[name] = old[0]

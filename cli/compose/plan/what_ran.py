@@ -51,6 +51,14 @@ def present_entry(state: State) -> Entry:
     mounted = set(references([each.document for each in last.workloads]))
     shared |= {name: each for name, each in present.items() if name not in mounted or name not in shared}
     stamps = dict(current.stamps)
+    # An unfinished deploy may never have created a workload. What last ran under that name is the deploy's before it.
+    absent = workloads.keys() - {name_of(each)[1] for each in state.workloads}
+    for service in sorted(absent) if state.history.unfinished and not current.is_down else ():
+        stamps.pop(service, None)
+        del workloads[service]
+        for each in (each for each in before.workloads if name_of(each.document)[1] == service):
+            workloads[service] = each
+            shared |= {name_of(one): one for one in before.shared if name_of(one) in set(references(each.document))}
     for stored in (each for each in state.workloads if name_of(each) not in state.applied):
         name = name_of(stored)
         known = [(each, source) for source in (last, before) for each in source.workloads if has_pods_of(each, stored)]

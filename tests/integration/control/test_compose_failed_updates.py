@@ -1,6 +1,7 @@
 """What an update leaves, and tells the user, if it fails or is interrupted."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -63,3 +64,14 @@ async def test_ctrl_c_warns_unless_all_is_applied(shop, monkeypatch, operation):
     with pytest.raises(asyncio.CancelledError):
         await shop.apply("command: [next]", options=ApplyOptions(wait=True))
     assert ("may be half changed" in shop.said) == (operation is Apply)
+
+
+async def test_a_service_that_a_deploy_never_reached_is_updated_after_an_up_of_another(shop, monkeypatch):
+    rest = "  worker: {image: b, restart: always, command: %s}"
+    await shop.apply("command: [good]", rest % "old")
+    with monkeypatch.context() as patched, pytest.raises(UserError, match="cut off"):
+        patched.setattr(Apply, "run", AsyncMock(side_effect=UserError("cut off")))
+        await shop.apply("command: [good]", rest % "new")
+    await shop.apply("command: [good]", rest % "new", ApplyOptions(services=["db"]))
+    await shop.apply("command: [good]", rest % "new")
+    assert shop.read(DEPLOYMENTS, "worker")["spec"]["template"]["spec"]["containers"][0]["args"] == ["new"]

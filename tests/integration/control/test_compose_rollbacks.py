@@ -243,3 +243,14 @@ async def test_a_rollback_in_a_copy_takes_no_port_or_folder_that_the_restore_has
     (container,) = containers_of((await read_state(copy.client)).workloads[0])
     assert (container["args"], "hostPort" in container["ports"][0]) == (["one"], False)
     assert container["volumeMounts"][0]["readOnly"]
+
+
+async def test_a_release_that_a_failed_deploy_never_started_is_not_returned_to(shop, monkeypatch):
+    await shop.apply("volumes: [/data], command: one")
+    await shop.delete(volumes=False)
+    with monkeypatch.context() as patched, pytest.raises(UserError, match="cut off"):
+        patched.setattr(Apply, "run", AsyncMock(side_effect=UserError("cut off")))
+        await shop.apply("volumes: [/data], command: two")
+    await shop.apply("volumes: [/data], command: three")
+    await shop.roll_back()
+    assert await releases(shop) == {"db": "one"}

@@ -99,7 +99,7 @@ def check(
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """Read all data of the backups back now, as the setting volume_backup.check_schedule does every week.
+    """Read all data of the backups back now. The weekly check reads only a share of it.
 
     Exits with 1 if something is damaged.
     """

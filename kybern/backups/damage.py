@@ -30,6 +30,12 @@ _KINDS = {
 # The beginnings of the lines that `restic check` prints when snapshots need data that the index does not have.
 # Indented lines only add details, and the messages of ssh are not about the repository, so both are allowed too.
 _LACKING = ("error for tree ", " ", "The repository is damaged", "Fatal: repository contains errors", SSH_SAYS)
+# restic has given up reading a file, or has read it only at the second attempt.
+_NOT_READ = re.compile(
+    r"^(?:Load\(.*?\) failed: |check successful on second attempt, original error )(.*)", re.MULTILINE
+)
+# The reasons for that which lie in the file: it is gone, it is cut short, or its disk cannot read it.
+_OF_THE_FILE = ("no such file", "does not exist", "too short", "too-short", "range", "input/output error")
 _MAX_LINE_LENGTH = 300
 # A repair may need two rounds, because restic checks nothing else while the index is damaged.
 _ROUNDS = 2
@@ -49,14 +55,32 @@ def summarize(errors: str) -> str:
     return ", and ".join(found) or (f"restic: {first[:_MAX_LINE_LENGTH]}" if first else "data is missing")
 
 
-async def check(restic: Restic) -> pb.VolumeResponse:
-    """Verify all data of a repository, without writing. Return the damage, or the snapshots that lack data."""
-    return await _verdict(restic, await restic.check())
+def failed_download(errors: str) -> str:
+    """Return why `restic check` could not get a file that may well be sound, or "" if it got all. Pure."""
+    reasons: list[str] = _NOT_READ.findall(errors)
+    return next((each for each in reasons if not any(words in each.lower() for words in _OF_THE_FILE)), "")
+
+
+async def check(restic: Restic, share: str = "") -> pb.VolumeResponse:
+    """Verify all data of a repository or a share, without writing. Return the damage, or the snapshots that lack data.
+
+    Raises:
+        BackupError: when the destination does not hand a file over.
+    """
+    return await _verdict(restic, await _errors(restic, share))
+
+
+async def _errors(restic: Restic, share: str = "") -> str:
+    """Return the errors of `restic check`. restic calls a failed download damage, and a repair would drop that file."""
+    errors = await restic.check(share)
+    if reason := failed_download(errors):
+        raise BackupError(f"a download has failed, so the check is not complete: {reason[:_MAX_LINE_LENGTH]}")
+    return errors
 
 
 async def repair(restic: Restic, location: str, scratch: Path) -> pb.VolumeResponse:
     """Remove unreadable data from a repository, keeping every backup. Report what remains wrong, as `check` does."""
-    errors = await restic.check()
+    errors = await _errors(restic)
     for _ in range(_ROUNDS):
         if not errors:
             return pb.VolumeResponse()
@@ -65,7 +89,7 @@ async def repair(restic: Restic, location: str, scratch: Path) -> pb.VolumeRespo
             await _salvage(restic, packs[start : start + _BATCH], scratch)
         # The cache is bypassed, because its good copies could hide damage in the repository.
         await restic.run("repair", "index", "--quiet", "--no-cache")
-        if only_lacks_data(errors := await restic.check()):
+        if only_lacks_data(errors := await _errors(restic)):
             break
     if prefixes := tuple(_UNREADABLE_SNAPSHOT.findall(errors)):
         ids = (await restic.run("list", "snapshots", lock=False, timeout=OPEN_TIMEOUT)).split()

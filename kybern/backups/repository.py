@@ -281,13 +281,13 @@ class Repository:
         """Remove snapshots, and prune all data that no snapshot refers to."""
         await self.step(Step.PRUNE, ids=ids)
 
-    async def check(self, *, repair: bool = False) -> tuple[str, Sequence[str]]:
-        """Verify all data of the repository, and optionally repair it.
+    async def check(self, *, repair: bool = False, share: str = "") -> tuple[str, Sequence[str]]:
+        """Verify all data of the repository or a `share` of it, and optionally repair it.
 
         Returns a description of the damage, and the short ids of the affected snapshots if missing data is the only
         damage. Both are empty for a sound repository.
         """
-        response = await self.step(Step.REPAIR if repair else Step.CHECK)
+        response = await self.step(Step.REPAIR if repair else Step.CHECK, share=share)
         return "; ".join(response.warnings), response.ids
 
     async def break_dead_locks(self, error: LockedError) -> None:

@@ -228,10 +228,14 @@ class Restic:
         """Run a restic command and return its output. With `lock=False`, a reading command writes nothing at all."""
         return (await self._checked([*([] if lock else ["--no-lock"]), *arguments], timeout, options))[0]
 
-    async def check(self) -> str:
-        """Run `restic check --read-data`, and return its errors, or an empty string if the repository is sound."""
+    async def check(self, share: str = "") -> str:
+        """Run `restic check`, and return its errors, or an empty string if the repository is sound.
+
+        It reads the structure of all snapshots, and all of their data or a `share` of it, such as `2/13`.
+        """
+        reading = f"--read-data-subset={share}" if share else "--read-data"
         # The check takes no lock, so that it works on a full disk and for a cluster that may not write.
-        code, _, errors = await self._run(["--no-lock", "check", "--quiet", "--read-data"], {})
+        code, _, errors = await self._run(["--no-lock", "check", "--quiet", reading], {})
         if code != 0 and _CONTAINS_ERRORS not in errors:
             raise failure(errors or f"exit code {code}", code)
         return errors if code != 0 else ""

@@ -48,7 +48,7 @@ class RepositorySteps:
         self._cache = cache
         self._steps: Mapping[int, Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse | None]]] = {
             Step.INIT: self._init, Step.FIND: _find, Step.REPOSITORIES: _repositories, Step.PRUNE: self._prune,
-            Step.CHECK: lambda request: damage.check(self._restic(request)),
+            Step.CHECK: lambda request: damage.check(self._restic(request), request.share),
             Step.REPAIR: lambda request: damage.repair(self._restic(request), request.repository.location, cache),
             Step.SNAPSHOTS: lambda request: snapshots.read(self._restic(request)), Step.MARK: self._mark,
             Step.FIND_KEY: self._find_key, Step.ADD_KEY: self._add_key, Step.REMOVE_KEY: self._remove_key,

@@ -155,7 +155,7 @@ class VolumeBackup(_Config):
     keep_weekly: Annotated[int, msgspec.Meta(ge=0, le=10_000)] = 4
     # The same for months.
     keep_monthly: Annotated[int, msgspec.Meta(ge=0, le=10_000)] = 6
-    # When all backups are read back, written like `schedule`.
+    # When the next thirteenth of the backups is read back, written like `schedule`.
     check_schedule: Annotated[str, OMIT_DEFAULT] = "@weekly"
 
 

@@ -6,7 +6,8 @@ each repository, and those that users request:
 
 - `rekey` gives the repository keys for the current password.
 - `tidy` is the daily retention run, which removes expired backups.
-- `check` reads all data back. `repair`, which runs only on request, also takes damaged data out of restic's index.
+- `sample` reads the next share of the data back. `check` and `repair` run only on request, and read all of it. `repair`
+  also takes damaged data out of restic's index.
 - `count` adds a day to the age of a deleted namespace's backups, which expire after `leftover_days`.
 
 The ConfigMap `backup-state` holds the survey's result, the requests, and a `MaintenanceRecord` for each repository.
@@ -63,14 +64,17 @@ from master.request_gate import REPLAYED, is_replayed
 
 log = logging.getLogger(__name__)
 
-Task = Literal["rekey", "tidy", "check", "repair", "count"]
+Task = Literal["rekey", "tidy", "sample", "check", "repair", "count"]
 
 _SURVEY_INTERVAL = 600.0
 _SURVEY_RETRY_INTERVAL = 60.0
 # The seconds between two checks while a shorter retention waits for a user's confirmation. That confirmation changes no
 # setting, so nothing else would wake the controller.
 _CONFIRMATION_INTERVAL = 15.0
-# The interval of retention runs and of checks of a damaged repository, and the lifetime of a request's result.
+# Downloads cost money, and some providers allow a tenth of the stored amount in a day. Weekly checks read all data in
+# a quarter of a year.
+_SHARES = 13
+# The interval of retention runs and of checks that are repeated, and the lifetime of a request's result.
 _DAY = timedelta(days=1)
 _replace = msgspec.structs.replace
 
@@ -104,15 +108,25 @@ def due_times(
                 due["count"] = left.age.next_count(now) if expires_orphans else now
             elif expires_orphans and _can_expire(left):
                 due["count"] = now
-    last = record.checked or record.since
-    due["check"] = now if is_from_the_future(last, now) else schedule.next_time(settings.check_schedule, last)
-    if not record.sound and due["check"] is not None:
-        due["check"] = min(due["check"], last + _DAY)
-    if record.sound and record.orphaned is not None and record.orphaned.backups == 0:
-        due["check"] = None
+    due["sample"] = _next_sample(record, settings.check_schedule, now)
     # After a failure, every task waits for the retry.
     retry_at = record.failed + schedule.RETRY_INTERVAL if record.failed and record.failed <= now else None
     return {task: max(when, retry_at or when) for task, when in due.items() if when is not None}
+
+
+def _next_sample(record: MaintenanceRecord, check_schedule: str, now: datetime) -> datetime | None:
+    """Return when a share of a repository's data is next read back, or None if that could tell nothing."""
+    # A sound share does not disprove the damage that is known.
+    if record.damage or (record.sound and record.orphaned is not None and record.orphaned.backups == 0):
+        return None
+    last = record.checked or record.since
+    if (due := now if is_from_the_future(last, now) else schedule.next_time(check_schedule, last)) is None:
+        return None
+    if record.broken:
+        due = min(due, last + _DAY)
+    # A check that keeps failing midway would download the same data again every few minutes.
+    began = record.check_began
+    return max(due, began + _DAY) if began is not None and last < began <= now else due
 
 
 def _can_expire(left: Orphaned) -> bool:
@@ -410,7 +424,7 @@ class Maintenance:
             destination = await self._destinations.open()
             repository = destination.repository(name)
             # A check only reads, so it does not require ownership.
-            if task != "check":
+            if task not in ("sample", "check"):
                 await destination.check_owner()
             async with repository.turn:
                 done = await self._run_task(task, destination, repository, record)
@@ -420,7 +434,8 @@ class Maintenance:
             if not foreign and not absent:
                 # A failed repair is not recorded, because no retry would ever clear the error.
                 if task != "repair":
-                    await self._write(name, _replace(record, failed=now, error=f"{task}: {error}"))
+                    text = f"{'check' if task == 'sample' else task}: {error}"
+                    await self._write(name, _replace(self._record(name, record.destination), failed=now, error=text))
                 raise
             # The repository is somebody else's or does not exist, so it needs no maintenance.
             await self._write(name, self._idle_record(record.destination, now, self._orphaned(name, record, None)))
@@ -467,9 +482,13 @@ class Maintenance:
             return _replace(record, tidied=now, policy=_policy(self._settings))
         if record.orphaned is not None:
             record = _replace(record, orphaned=self._orphaned(repository.name, record, listing.backups))
-        damage, lacking = await repository.check(repair=task == "repair")
+        record = _replace(record, check_began=now)
+        await self._write(repository.name, record)
+        share = f"{record.shares_read % _SHARES + 1}/{_SHARES}" if task == "sample" else ""
+        damage, lacking = await repository.check(repair=task == "repair", share=share)
+        record = _replace(record, shares_read=record.shares_read + bool(share))
         # Only a repair can tell lost data from a lost index, so a check marks no further backups as broken.
-        if task == "check" and not record.broken.keys() >= set(lacking):
+        if task != "repair" and not record.broken.keys() >= set(lacking):
             damage = "data is missing"
         if damage:
             return _replace(record, checked=now, damage=damage)

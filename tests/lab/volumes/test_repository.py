@@ -9,7 +9,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from kybern.backups import marks, snapshots
+from kybern.api.errors import StatusError
+from kybern.backups import marks, restic, snapshots
 from kybern.backups.destination import Destination, access_to
 from kybern.backups.errors import BackupError
 from kybern.backups.keys import Password
@@ -68,7 +69,8 @@ async def test_sftp_works_with_the_secrets_key_and_refuses_another_host_key(sshd
     directory = pb.VolumeDirectory(path=str(tmp_path / "volumes/data"), identity="one")
     request = Step(step=Step.BACK_UP, repository=await repository.access(), directory=directory, claim="data")
     made = await VolumeSteps(tmp_path / "node", FakeRuntime(SystemClock(), 0)).run(request)
-    assert [backup.id for backup in await repository.backups()] == [made.backups[0].id]
+    # Only a master's mark would make the snapshot a backup.
+    assert [*(await repository.listing()).leftovers] == [made.backups[0].id]
     assert await opened().owner() == ""
     private, public = key_pair(tmp_path / "other")
     with pytest.raises(BackupError, match="Host key verification failed"):
@@ -146,3 +148,27 @@ async def test_a_repair_names_the_broken_backups_and_the_next_backup_is_whole(st
     assert {backup.id for backup in listed} == {good, broken}
     await step(Step.BACK_UP, tags=[marks.PARTIAL], read_all=True)
     assert await step(Step.CHECK) == pb.VolumeResponse()
+
+
+@pytest.mark.parametrize("folder", ["data", "index"])
+async def test_a_refused_download_is_no_damage_and_a_repair_drops_nothing(step, tmp_path, monkeypatch, folder):
+    root = tmp_path / "repository"
+    (tmp_path / "volumes/old/rows").write_bytes(os.urandom(100_000))
+    await step(Step.BACK_UP)
+    file = max((each for each in (root / folder).rglob("*") if each.is_file()), key=lambda each: each.stat().st_size)
+    before = set(root.glob("*/**/*"))
+    # Without these capabilities, root is refused like anybody else.
+    (program := tmp_path / "confined").write_text(
+        f'#!/bin/sh\nexec setpriv --bounding-set -dac_override,-dac_read_search {restic.find_program()} "$@"'
+    )
+    program.chmod(0o700)
+    monkeypatch.setattr(restic, "find_program", lambda: program)
+    file.chmod(0)
+    for kind in (Step.CHECK, Step.REPAIR):
+        with pytest.raises(StatusError, match=r"a download has failed.*permission denied"):
+            await step(kind)
+    assert set(root.glob("*/**/*")) == before
+    file.chmod(0o600)
+    assert await step(Step.CHECK, share="1/13") == pb.VolumeResponse()
+    os.truncate(file, file.stat().st_size - 20)
+    assert "damaged" in (await step(Step.CHECK)).warnings[0]

@@ -117,6 +117,9 @@ class MaintenanceRecord(Record, frozen=True):
     # When the repository's data was last read back, and the damage that was found then.
     checked: _Time | None = None
     damage: str = ""
+    # When the last check began to read, and how many shares of the data the scheduled checks have read so far.
+    check_began: _Time | None = None
+    shares_read: int = 0
     # The backups that still lack some of their data after a repair: the claim's name, by the backup's short id.
     broken: dict[str, str] = {}
     # When and why the repository's maintenance last failed.

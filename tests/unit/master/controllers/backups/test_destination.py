@@ -15,6 +15,7 @@ from kybern.api.records.backups.backup_state import MaintenanceRecord, Request, 
 from kybern.api.records.backups.volume_backups import PASSWORD_SECRET
 from kybern.api.records.backups.volume_transfers import REQUEST
 from kybern.backups import keys, marks, schedule
+from kybern.backups.errors import BackupError
 from kybern.backups.keys import SYSTEM, Password
 from kybern.backups.repository import LOCK_TIMEOUT
 from kybern.clock import run_virtual
@@ -242,7 +243,7 @@ async def test_times_from_a_clock_that_was_ahead_hold_nothing_up(rig):
     tended = backup_state.records(state(rig), backup_state.REPOSITORY, MaintenanceRecord)[NAMESPACE]
     assert min(due_times(NAMESPACE, tended, tended.keys, settings, now).values()) > now
     earlier = now - timedelta(hours=5)
-    assert due_times(NAMESPACE, tended, tended.keys, settings, earlier) == {"tidy": earlier, "check": earlier}
+    assert due_times(NAMESPACE, tended, tended.keys, settings, earlier) == {"tidy": earlier, "sample": earlier}
     new_claim = msgspec.convert({"metadata": {"name": "new", "creationTimestamp": now}}, AnyObject)
     assert schedule.next_backup(new_claim, "@daily", "/mnt/backup", earlier) == earlier
 
@@ -405,3 +406,31 @@ async def test_a_destructive_request_from_an_earlier_epoch_is_not_carried_out(ri
     await note_revision()
     await ask(rig, "remove", NAMESPACE, (backup.id,))
     assert not listing(rig).backups
+
+
+@with_database
+async def test_scheduled_checks_read_one_share_after_the_other_and_a_request_reads_all(rig):
+    await rig.run("backup")
+    configure(rig, check_schedule="@every 1h")
+    await asyncio.sleep(14.5 * 3600)
+    await ask(rig, "check", NAMESPACE)
+    shares = [step.share for step in rig.steps(Step.CHECK) if step.repository.location.endswith(NAMESPACE)]
+    assert shares == [*(f"{n}/13" for n in range(1, 14)), "1/13", ""]
+
+
+@with_database
+async def test_a_check_whose_downloads_fail_finds_no_damage_and_waits_a_day(rig, monkeypatch):
+    await rig.run("backup")
+    do = FakeRepository.do
+
+    def refuse(self, request):
+        if request.step == Step.CHECK:
+            raise BackupError("a download has failed")
+        return do(self, request)
+
+    monkeypatch.setattr(FakeRepository, "do", refuse)
+    configure(rig, check_schedule="@every 1h")
+    await asyncio.sleep(6 * 3600)
+    assert len([step for step in rig.steps(Step.CHECK) if step.repository.location.endswith(NAMESPACE)]) == 1
+    assert not (await rig.run("backup")).warnings
+    assert reasons(rig) == ["BackupUpkeepFailed"]

@@ -2,27 +2,33 @@
 
 from __future__ import annotations
 
+from base64 import urlsafe_b64decode
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from aiohttp import web
+from aiohttp import ClientSession, web
+from aiohttp.test_utils import RawTestServer
 
 from kybern.api import resources
 from kybern.api.types import acme
 from kybern.api.types.ingresses import RESERVED_HOSTS
+from kybern.clock import rfc3339
 from kybern.config.models import Acme, Cluster
 from kybern.struct import replace
 from master.controllers.network.acme import budget, keys, protocol
 from master.controllers.network.acme.schedule import DEFAULT_RETRY_AFTER, AcmeError
 from tests.integration.node.ingress_proxy import Proxy
-from tests.lab.network.acme import isolated, leading, new_serial, proxy, reported, table
+from tests.lab.network.acme import isolated, leading, new_serial, proxy, reported, table, verified
 from tests.pebble import Pebble, pebble_in
 from tests.ports import free_port
 
 __all__ = ["isolated", "proxy"]
 
 pytestmark = pytest.mark.lab
+
+HOUR = timedelta(hours=1)
 
 
 @pytest.fixture
@@ -140,3 +146,30 @@ async def test_retry_after_is_read_from_any_refusal(
     finally:
         await runner.cleanup()
     assert refusal.value.retry_after == pytest.approx(wait, abs=60)
+
+
+async def test_a_certificate_is_renewed_early_if_the_ca_asks_for_that(proxy: Proxy, pebble: Pebble) -> None:
+    """This pebble has no renewal information, so another server adds that to its directory."""
+    hosts, windows = ("a.example", "revoked.example", "unknown.example"), dict[int, datetime]()
+    async with ClientSession() as session, session.get(pebble.settings.directory, ssl=False) as answer:
+        directory = await answer.json()
+
+    async def serve(request: web.BaseRequest) -> web.Response:
+        if request.path == "/":
+            return web.json_response(directory | {"renewalInfo": f"{request.url}info"})
+        serial = int.from_bytes(urlsafe_b64decode(request.path.rpartition(".")[2] + "=="))
+        if (start := windows.get(serial)) is None:
+            return web.json_response({"type": "urn:ietf:params:acme:error:malformed"}, status=404)
+        return web.json_response({"suggestedWindow": {"start": rfc3339(start), "end": rfc3339(start + HOUR)}})
+
+    for host in hosts:
+        proxy.ingress(f"a/{host.partition('.')[0]}", f"{host}/")
+    async with proxy.agent(), RawTestServer(serve) as server:
+        settings = replace(pebble.settings, directory=str(server.make_url("/")))
+        async with leading(proxy, settings):
+            before = [await new_serial(proxy, pebble, host) for host in hosts]
+        now = datetime.now(UTC)
+        windows |= {int(before[0], 16): now + 13 * HOUR, int(before[1], 16): now - 2 * HOUR}
+        async with leading(proxy, settings):
+            await new_serial(proxy, pebble, hosts[1], before[1])
+        assert [await verified(proxy, pebble, host) for host in hosts[::2]] == before[::2]

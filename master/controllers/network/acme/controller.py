@@ -44,6 +44,7 @@ from master.controllers.network.acme.dns01.provider import Provider, ProviderErr
 from master.controllers.network.acme.dns01.solver import RecordLedger, Solver
 from master.controllers.network.acme.findings import held_up, left_behind
 from master.controllers.network.acme.hosts import Needed, needed_hosts
+from master.controllers.network.acme.renewal_info import RenewalInfo
 from master.controllers.network.acme.schedule import ACCOUNT_BACKOFF, ORDER_BACKOFF, AcmeError
 
 if TYPE_CHECKING:
@@ -98,6 +99,7 @@ class AcmeController(Controller):
         self._invalid_factors: set[tuple[str, str]] = set()
         # Issued, but not stored yet, with their annotations: ordering them again would count against its limits.
         self._unsaved: dict[str, tuple[Certificate, dict[str, str]]] = {}
+        self._renewal_info = RenewalInfo(self._chain)
 
     def _if_on(self, _: Object) -> list[Key]:
         return [TABLE] if self._settings.current.acme.email else []
@@ -165,11 +167,30 @@ class AcmeController(Controller):
         orders = budgets.choose([o for h in due for o in self._orders(h, needed, settings)], MAX_PARALLEL_ORDERS, now)
         if not orders:
             later = (max(start, states[host].waits_until) for host, start in starts.items())
-            return min([_MAX_WAIT, *(time - now for time in later if time > now)])
+            wait = min([_MAX_WAIT, *(time - now for time in later if time > now)])
+            return min(wait, await self._renew_early(needed, settings))
         table = await self._order(table, orders, needed, settings, account_key, budgets, solver)
         await self._save()
         await self._publish(self._with_hosts(table, needed, settings, budgets))
         return _BATCH
+
+    async def _renew_early(self, needed: Needed, settings: Acme) -> float:
+        """Bring the renewals forward that the CA asks for. Returns the seconds until it is asked again."""
+        now = self._now()
+        planned = {
+            host: time for host in needed.hosts if now < (time := self._renewal(host, needed, settings)) < math.inf
+        }
+        for host, time in (await self._renewal_info.urgent(planned, settings, now)).items():
+            if time < planned[host]:
+                log.info("the CA asks for an early renewal of the certificate for %s", host)
+                key, patch = secret_of(host), {"metadata": {"annotations": {RENEW_AT: _text(time)}}}
+                await self.client.patch(resources.SECRETS, key.name, patch, key.namespace)
+        return max(self._renewal_info.next_time - now, _BATCH)
+
+    async def _chain(self, host: str) -> bytes:
+        key = secret_of(host)
+        secret = kinds.SECRETS.read(await self.client.get(resources.SECRETS, key.name, key.namespace))
+        return b64decode(secret.data.get("tls.crt", ""))
 
     def _credentials(self) -> Key:
         return Key(TABLE.namespace, self._settings.current.acme.dns.credentials_secret)
@@ -333,8 +354,7 @@ class AcmeController(Controller):
         for host, (certificate, marks) in list(self._unsaved.items()):
             key = secret_of(host)
             renewal = schedule.renewal_time(certificate.not_before, certificate.not_after, self._now())
-            times = {RENEW_AT: renewal, EXPIRES_AT: certificate.not_after}
-            annotations = {name: rfc3339(datetime.fromtimestamp(time, UTC)) for name, time in times.items()}
+            annotations = {RENEW_AT: _text(renewal), EXPIRES_AT: _text(certificate.not_after)}
             metadata = {"name": key.name, "annotations": annotations | marks}
             data = {"tls.crt": b64encode(certificate.chain).decode(), "tls.key": b64encode(certificate.key).decode()}
             await self._write(resources.SECRETS, {"metadata": metadata, "type": "kubernetes.io/tls", "data": data})
@@ -402,6 +422,10 @@ def _with_states(table: AcmeTable, states: Mapping[str, HostState], covered: Map
 
 def _grants(namespace: Object) -> tuple[str | None, ...]:
     return tuple(map(namespace.metadata.annotations.get, (RESERVED_HOSTS, acme.BUDGET_FACTOR)))
+
+
+def _text(time: float) -> str:
+    return rfc3339(datetime.fromtimestamp(time, UTC))
 
 
 def _time(secret: Object, annotation: str) -> float:

@@ -1,6 +1,6 @@
 """Talks to the CA with certbot's `acme` library, which blocks: each request runs in a thread.
 
-Imported only when a certificate is due.
+Imported only when the CA is asked.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import contextlib
 import functools
 import ssl
 import tempfile
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -36,6 +36,7 @@ _POLL_INTERVAL = 0.5
 _MAX_POLL_INTERVAL = 30.0
 # A CA may refuse any nonce; the library tries twice.
 _NONCE_TRIES = 5
+_OVERLOADED = ("rateLimited", "serverInternal")
 _PREFIX = "urn:ietf:params:acme:error:"
 
 
@@ -174,16 +175,51 @@ async def open_account(settings: Acme, key: bytes) -> AsyncIterator[Account]:
     Raises:
         AcmeError: when the CA cannot be reached, or refuses.
     """
-    with tempfile.NamedTemporaryFile(suffix=".pem") as trusted:
-        trusted.write(settings.ca.encode())
-        trusted.flush()
-        ca_file = trusted.name if settings.ca else ""
+    with _trusted(settings) as ca_file:
         connection = _Connection(key, ca_file)
         with connection.network.session:
             directory = await connection.call(client.ClientV2.get_directory, settings.directory, connection.network)
             api = client.ClientV2(directory, connection.network)
             account = await connection.call(_register, api, settings.email)
         yield Account(directory, functools.partial(_Connection, key, ca_file, account))
+
+
+async def renewal_times(settings: Acme, chains: Mapping[str, bytes]) -> dict[str, float]:
+    """When the CA wants each host's certificate renewed. A host for which it has no advice is left out.
+
+    Raises:
+        AcmeError: when the CA cannot be reached, or refuses.
+    """
+    with _trusted(settings) as ca_file:
+        # These requests are not signed, so they need no account.
+        connection = _Connection(keys.new_key(), ca_file)
+        with connection.network.session:
+            directory = await connection.call(client.ClientV2.get_directory, settings.directory, connection.network)
+            api = client.ClientV2(directory, connection.network)
+            times = {host: await connection.call(_renewal_time, api, chain) for host, chain in chains.items()}
+    return {host: time.timestamp() for host, time in times.items() if time is not None}
+
+
+def _renewal_time(api: client.ClientV2, chain: bytes) -> datetime | None:
+    """A certificate that is damaged, or that the CA does not know, must not end the questions about the others."""
+    try:
+        return api.renewal_time(chain)[0]
+    except errors.ARIError as error:
+        is_refusal = isinstance(cause := error.__cause__, messages.Error) and cause.code in _OVERLOADED
+        if cause is not None and (is_refusal or not isinstance(cause, errors.Error)):
+            raise cause from None
+    except (JoseError, ValueError, x509.ExtensionNotFound):
+        pass
+    return None
+
+
+@contextlib.contextmanager
+def _trusted(settings: Acme) -> Iterator[str]:
+    """The path of a file with `acme.ca`, or "" if that is not set."""
+    with tempfile.NamedTemporaryFile(suffix=".pem") as trusted:
+        trusted.write(settings.ca.encode())
+        trusted.flush()
+        yield trusted.name if settings.ca else ""
 
 
 def _register(api: client.ClientV2, email: str) -> messages.RegistrationResource:

@@ -24,10 +24,19 @@ WORK_FOLDER = ".kybern-filling"
 MAX_DEPTH = 100
 _PARTIAL = "partial"
 _COMPLETE = "complete"
-# A new ext4 file system has lost+found.
-_NO_DATA = frozenset({"lost+found", WORK_FOLDER})
+# A new ext4 file system has this folder.
+_LOST_AND_FOUND = "lost+found"
+_NO_DATA = frozenset({_LOST_AND_FOUND, WORK_FOLDER})
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+
+
+def clear_new_disk(volume: Path) -> None:
+    """Remove the empty lost+found of a volume that has nothing else. PostgreSQL refuses to start in such a folder."""
+    # The folder stays if fsck has put files there, or if the disk is read-only.
+    with suppress(OSError), _opened(str(volume.resolve())) as root:
+        if _is_empty(root):
+            os.rmdir(_LOST_AND_FOUND, dir_fd=root)
 
 
 def is_due(volume: Path) -> bool:

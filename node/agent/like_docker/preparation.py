@@ -192,6 +192,7 @@ class Preparer:
             own = {path: await self._node.blocking(partial(self._make_folder, spec, path)) for path in unmounted}
             mounts |= {path: VolumeMount(name=path, mount_path=path) for path in own}
             volumes = {**volumes, **own}
+            await self._clear_new_disks(spec, volumes)
             empty = await self._empty_volumes(spec, [*map(absolute, request.fill), *own], mounts, volumes)
             fillable = [path for path in empty if path in own or self._node.volumes.may_fill(pod, mounts[path].name)]
             has_names = request.user or request.group or request.groups
@@ -316,6 +317,12 @@ class Preparer:
             folder.mkdir()
             folder.chmod(0o777)
         return folder
+
+    async def _clear_new_disks(self, spec: ContainerSpec, volumes: Mapping[str, Path]) -> None:
+        """Under Docker a new volume or folder is empty, also one that is not filled from the image."""
+        for name in {mount.name for mount in spec.volume_mounts}.intersection(volumes):
+            if self._node.volumes.may_fill(self._pod(), name):
+                await self._node.volumes.probe(volumes[name], partial(filling.clear_new_disk, volumes[name]))
 
     async def _empty_volumes(
         self, spec: ContainerSpec, paths: Sequence[str], mounts: Mapping[str, VolumeMount], volumes: Mapping[str, Path]

@@ -118,6 +118,25 @@ def test_only_the_pods_own_volumes_are_filled_and_only_from_the_image(tmp_path: 
     scenario(tmp_path, steps)
 
 
+@pytest.mark.parametrize(
+    ("files", "left"), [([], []), (["lost+found/#12"], ["lost+found"]), (["row"], ["lost+found", "row"])]
+)
+def test_a_new_disk_is_empty_also_where_nothing_is_filled(tmp_path: Path, files, left) -> None:
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        mounts = [{"name": "v", "mountPath": "/db"}]
+        ask(node, {}, container(volumeMounts=mounts), volumes=[{"name": "v", "emptyDir": {}}])
+        folder = await folder_at(node, "/db")
+        (folder / "lost+found").mkdir()
+        for name in files:
+            (folder / name).touch()
+        node.runtime.finish((await node.containers("p"))[0].id, 1)
+        await node.until(lambda: node.entry("p")["restartCount"] == 1 and node.entry("p")["ready"])
+        assert sorted(file.name for file in folder.iterdir()) == left
+
+    scenario(tmp_path, steps)
+
+
 def test_the_images_healthcheck_decides_readiness_also_after_the_agents_restart(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         start(node)

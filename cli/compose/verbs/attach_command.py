@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterable, AsyncIterator
 from dataclasses import replace
 
@@ -47,8 +48,8 @@ async def attach(client: ProjectClient, target: Container, streams: Streams, det
         UserError: when its node reports no exit code.
         StatusError: the API refuses, or cannot be reached.
     """
-    if streams.stdin is not None and streams.sizes is not None:
-        streams = replace(streams, stdin=_until_keys(streams.stdin, detach_keys))
+    if (typed := streams.stdin) is not None:
+        streams = replace(streams, stdin=_endless(typed if streams.sizes is None else _until_keys(typed, detach_keys)))
     try:
         await remote_command.attach(client.api, client.namespace, target.name, target.service, streams)
     except _DetachedError:
@@ -64,6 +65,13 @@ async def attach(client: ProjectClient, target: Container, streams: Streams, det
     if not (codes := await waiting.until(exit_codes, client.watching(("Pod", target.name)), timeout=_REPORT_TIMEOUT)):
         raise UserError(f"the connection to {target.service} has ended, but its container still runs")
     return codes[0]
+
+
+async def _endless(typed: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+    """Yield the input, and never end. A runtime closes the output too when the input of an attached client ends."""
+    async for chunk in typed:
+        yield chunk
+    await asyncio.Event().wait()
 
 
 async def _until_keys(typed: AsyncIterable[bytes], keys: bytes) -> AsyncIterator[bytes]:

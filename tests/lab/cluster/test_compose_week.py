@@ -301,6 +301,8 @@ def test_a_service_asks_its_own_name_server_from_its_own_address(user: User) -> 
 
 
 def test_attach_passes_input_and_the_exit_code(user: User) -> None:
-    user.write(f"services: {{repl: {{{BOX}, stdin_open: true, command: [sh, -c, 'read a; echo got $$a; exit 4']}}}}")
+    user.write(
+        f"services: {{repl: {{{BOX}, stdin_open: true, command: [sh, -c, 'read a; sleep 3; echo got $$a; exit 4']}}}}"
+    )
     user.compose("up -d")
-    assert user.type("(echo word; sleep 5) | kybern compose attach repl", code=4) == "got word\n"
+    assert user.type("echo word | kybern compose attach repl", code=4) == "got word\n"

@@ -66,7 +66,9 @@ class Owner:
 
     def check_sites(self, operation, outcome):
         if not self._in_maintenance:
-            self._judge.check_requests(operation, outcome, self.namespace, self._view().hosts)
+            # An update to a crashing release goes on once `scale` has removed the container at which it was stuck.
+            crashes = any("-bad" in each.tag + each.code for each in self._view().releases().values())
+            self._judge.check_requests(operation, outcome, self.namespace, self._view().hosts, crashes=crashes)
 
     def _edited(self):
         file = self.file

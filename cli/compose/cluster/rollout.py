@@ -18,8 +18,8 @@ from itertools import chain
 import msgspec
 
 from cli.compose import naming
-from cli.compose.cluster import newest
-from cli.compose.cluster.objects import ObjectName, ProjectClient, format_name, name_of
+from cli.compose.cluster import balancers, newest
+from cli.compose.cluster.objects import ObjectName, ProjectClient, format_name, name_of, selected_by
 from cli.compose.ownership import Document
 from cli.shared import waiting, writers
 from cli.shared.reporting import Notice, warning
@@ -170,6 +170,23 @@ class Rollout:
 
         kinds = {each for kind, _ in names for each in (kind, newest.REVISIONS.get(kind, "Pod"), "Pod")}
         await self._wait(names, kinds, problem)
+
+    async def wait_for_ports(self, names: Sequence[ObjectName]) -> None:
+        """Return once load balancers serve the ports that these workloads publish.
+
+        The error is no RolloutError, because a rollback leaves the ports as they are.
+        """
+
+        def problem(service: Document, _: Sequence[Document]) -> str:
+            return "has no load balancer" if balancers.unserved_ports(service) else ""
+
+        workloads = {name for _, name in names}
+        own = (each for each in await self._client.labelled("Service") if selected_by(each) in workloads)
+        if unserved := [name_of(each) for each in own if balancers.unserved_ports(each)]:
+            try:
+                await self._wait(unserved, ["Service"], problem)
+            except RolloutError as error:
+                raise UserError(str(error), error.finding.cause if error.finding else error.hint) from None
 
     async def _wait(
         self, names: Sequence[ObjectName], kinds: Collection[str], problem_of: _Problem, steady_for: float = 0

@@ -7,22 +7,19 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from cli.compose import naming
-from cli.compose.cluster import rollout
+from cli.compose.cluster import balancers, rollout
 from cli.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of, format_name, name_of
 from cli.compose.load.project import did_you_mean
 from cli.compose.mounted import Kind, locations_of
 from cli.compose.ownership import Document
 from kybern.api.errors import Reason, StatusError
 from kybern.api.records.compose import docker_network
-from kybern.api.types.network import PORTS_ERROR, Service
 from kybern.errors import UserError
 from kybern.explain.model import State
 from kybern.findings import Finding
 from kybern.formatting import several
 
 STATUS_KINDS = (*WORKLOADS, "Service", "Ingress")
-# The finalizer that a cloud's controller gives each Service whose load balancer it makes.
-_OF_A_CLOUD = "service.kubernetes.io/load-balancer-cleanup"
 _MAX_WAYS_IN = 20
 ALL_ADDRESSES = "0.0.0.0"
 
@@ -138,8 +135,8 @@ def _ports_of(container: Document, addresses: Sequence[Document]) -> Iterator[tu
         is_inner = spec["type"] == "ClusterIP"
         is_published = not is_inner or docker_network.LOCALHOST in address["metadata"].get("annotations", ())
         if is_published and spec.get("selector", {}).get(naming.SERVICE) == container["name"]:
-            host = _balancer_of(address) or ("127.0.0.1" if is_inner else ALL_ADDRESSES)
-            unserved, outer = _unserved_ports(address), "nodePort" if spec["type"] == "NodePort" else "port"
+            host = balancers.address_of(address) or ("127.0.0.1" if is_inner else ALL_ADDRESSES)
+            unserved, outer = balancers.unserved_ports(address), "nodePort" if spec["type"] == "NodePort" else "port"
             for port in spec["ports"]:
                 publisher = Publisher(host, port["targetPort"], port[outer], port["protocol"].lower())
                 yield publisher, (port["protocol"], port["port"]) not in unserved
@@ -151,24 +148,6 @@ def _as_in_a_file(port: Publisher, is_served: bool) -> str:
     host = "" if port.url == ALL_ADDRESSES else f"{port.url}:"
     mapping = f"{host}{port.published_port}:{port.target_port}/{port.protocol}".removesuffix("/tcp")
     return mapping if is_served else f"{mapping} (not served)"
-
-
-def _balancer_of(address: Document) -> str:
-    """Return the address of a cloud's load balancer that has a Service's ports. They do not answer on the nodes."""
-    service = msgspec.convert(address, Service)
-    entries = service.status.load_balancer.ingress if _OF_A_CLOUD in service.metadata.finalizers else ()
-    return next((entry.hostname or entry.ip or "" for entry in entries), "")
-
-
-def _unserved_ports(address: Document) -> set[tuple[str, int]]:
-    """Return the protocol and number of each port of a Service that its load balancer does not serve."""
-    service = msgspec.convert(address, Service)
-    is_refused = any(condition.type == PORTS_ERROR and condition.true for condition in service.status.conditions)
-    if not is_refused and _OF_A_CLOUD not in service.metadata.finalizers:
-        return set()
-    # Each address of the load balancer lists the ports that it refuses. Without an address, no port is served.
-    unserved = {(port.protocol, port.port) for port in service.spec.ports}
-    return unserved.intersection(*(entry.refused_ports() for entry in service.status.load_balancer.ingress))
 
 
 def _hosts(service: str, ingresses: Sequence[Document]) -> list[str]:

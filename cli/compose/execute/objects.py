@@ -57,7 +57,7 @@ class Apply(Operation):
 
     def summary(self) -> str:
         # The history gets only the names of the fields, because a value may be a password, even outside of a Secret.
-        paths = (each.field for each in self.step.details if isinstance(each, Difference))
+        paths = dict.fromkeys(each.subject for each in self.step.details if isinstance(each, Difference))
         fields = several([path for path in paths if "kybern.io/" not in path], _MAX_FIELDS)
         return f"{self._done}: {fields}" if fields else self._done
 

@@ -197,6 +197,7 @@ class AwaitHealthy(Operation):
         with _stopping_before(self.before):
             await context.rollout.wait(self.names, to_complete=self.to_complete, steady_for=steady_for)
         if not self.before:
+            await context.rollout.wait_for_ports(self.names)
             context.output.line(f"{context.client.project} is up")
 
 

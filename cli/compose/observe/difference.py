@@ -12,6 +12,7 @@ from cli.compose import inspected, naming
 from cli.compose.mounted import COPY_PREFIX
 from cli.compose.ownership import Document
 from kybern.api.helpers.volume_binding import SAME_NODE_AS, same_node_as
+from kybern.api.records.compose import hidden_commands
 from kybern.formatting import sentence
 
 _MAX_VALUE_LENGTH = 100
@@ -24,6 +25,7 @@ _COMPOSE_KEYS = {
     "image": "image", "command": "entrypoint", "args": "command", "env": "environment", "ports": "ports",
     "volumes": "volumes", "volumeMounts": "volumes", "readinessProbe": "healthcheck", "replicas": "replicas",
 }  # fmt: skip
+_HIDDEN = re.compile(rf"env\[{hidden_commands.PREFIX}([A-Z]+(?:_[A-Z]+)*)\w*\]")
 _FIELD = re.compile(r"(?:spec\.|containers\[[^]]*\]\.)?(\w+)")
 
 
@@ -36,6 +38,11 @@ class Difference(str):
     def field(self) -> str:
         """The path of the field, without its values."""
         return self.partition(":")[0]
+
+    @property
+    def subject(self) -> str:
+        """The path of the field. A variable that only holds a part of a command is named after that command."""
+        return _HIDDEN.sub(lambda match: match[1].lower(), self.field)
 
     @property
     def is_of_pods(self) -> bool:

@@ -169,7 +169,7 @@ async def after_failure(session: Session, goal: Goal, error: RolloutError, *, is
         return f"--rollback returns to deploy {history.previous.number}"
     session.line(f"{error}: rolling back")
     options = ApplyOptions(force=goal.options.force, timeout=goal.options.timeout, wait=True, backup=False)
-    session.command, session.commit = options.command(is_rollback=True), ""
+    session.command, session.commit = ApplyOptions(force=options.force).command(is_rollback=True), ""
     # If this command has continued one that was cut off, or if nothing ran, all services that run now return.
     is_continued = goal.state.history.current.number == history.current.number
     ran = what_ran.running(state if is_continued or not what_ran.running(goal.state) else goal.state)

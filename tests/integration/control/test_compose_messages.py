@@ -5,12 +5,14 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from cli.compose.cluster.lock import read_journal
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.load.project import LoadOptions, load
 from cli.compose.verbs import exec_command, run_command
 from cli.compose.verbs.up import Applier, ApplyOptions
 from cli.main import run
 from kybern.api import errors
+from kybern.api.resources import SERVICES
 from kybern.client import remote_command
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import fill_with_nothing, open_shop
@@ -91,3 +93,25 @@ async def test_the_command_of_a_run_outlives_its_master(shop, monkeypatch, error
         await run_command.run_once(shop.client, converted, asked, remote_command.Streams(len, len), Mock())
     pod = await shop.client.find(("Pod", "migration"))
     assert (pod is not None and "deletionTimestamp" not in pod["metadata"]) == stays
+
+
+async def test_wait_and_atomic_fail_while_a_cloud_withholds_the_load_balancer(shop):
+    await shop.apply("ports: ['8000:80']")
+    name, api = "db-published", shop.world.client
+    claimed = {"metadata": {"finalizers": ["service.kubernetes.io/load-balancer-cleanup"]}}
+    await api.patch(SERVICES, name, claimed, "shop")
+    await api.patch(SERVICES, name, {"status": {"loadBalancer": {"ingress": None}}}, "shop", subresource="status")
+    for atomic in (False, True):
+        with pytest.raises(UserError, match="db-published has no load balancer after 2 s"):
+            await shop.apply("ports: ['8000:80']", options=ApplyOptions(timeout=2, wait=True, atomic=atomic))
+    await api.patch(SERVICES, name, {"metadata": {"finalizers": None}}, "shop")
+    await shop.apply("ports: ['8000:80']", options=ApplyOptions(wait=True, timeout=20))
+    assert "shop is up" in shop.said
+
+
+async def test_the_history_names_a_command_and_not_the_variables_that_hide_it(shop):
+    for words in ("a b", "c d"):
+        (shop.folder / ".env").write_text(f"CMD={words}")
+        await shop.apply("command: '${CMD}'")
+    journal, _ = await read_journal(shop.client)
+    assert journal.deploys[-1].changes[-1].endswith("db changed: containers[db].command")

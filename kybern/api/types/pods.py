@@ -9,6 +9,7 @@ import msgspec
 
 from kybern.api.syntax import static_uids
 from kybern.api.types.base import Condition, Object, ObjectMeta, View
+from kybern.api.wellknown import POD_REJECTED
 
 # Set on a mirror pod: the uid of the static pod that it represents.
 MIRROR = "kubernetes.io/config.mirror"
@@ -691,6 +692,11 @@ class Pod(Object):
     def finished(self) -> bool:
         """Whether it has ended for good."""
         return self.status.phase in ("Succeeded", "Failed")
+
+    @property
+    def rejected(self) -> bool:
+        """Whether its node has refused to run it."""
+        return self.status.phase == "Failed" and self.status.message.startswith(POD_REJECTED)
 
     @property
     def ready(self) -> bool:

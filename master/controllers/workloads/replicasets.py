@@ -41,6 +41,8 @@ _FAILURE = "ReplicaFailure"
 # Every change of the status triggers another attempt, and a webhook may word each refusal differently.
 _FAILURE_STANDS = timedelta(seconds=10)
 _MAX_BACKOFF = 300.0
+# A pod that was rejected longer ago says nothing about the next one, and is deleted when another is created.
+_REJECTION_MEMORY = timedelta(minutes=30)
 # While more pods than this are starting or stopping, their progress is written once in so many seconds. A write for
 # each pod, and the Deployment's that follows it, would cost more than the pods' own.
 _MANY_IN_PROGRESS = 5
@@ -51,7 +53,7 @@ _RECOUNT_DELAY = 0.05
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How many pods to create or which to delete, and the stranded pods whose replacements are ready."""
+    """How many pods to create and which to delete, and the stranded pods whose replacements are ready."""
 
     create: int = 0
     delete: tuple[Pod, ...] = ()
@@ -64,7 +66,8 @@ def plan(desired: int, owned: Collection[Pod], neighbours: Mapping[str, int], no
     evict = _replaced(desired, [p for p in owned if pods.stranded(p)], active)
     surplus = len(active) - desired
     if surplus <= 0:
-        return Plan(create=min(-surplus, BURST), evict=evict)
+        stale = [p for p in owned if _is_long_rejected(p, now) and not p.deleting] if surplus else []
+        return Plan(min(-surplus, BURST), tuple(stale[:BURST]), evict)
     if any(p.condition(FAILOVER_CONDITION) for p in active):
         # A node is back: its pods keep running, and their replacements, the youngest pods, go.
         active.sort(key=lambda pod: (pod.ready, bool(pod.condition(FAILOVER_CONDITION)), _age(pod, now), pod.name))
@@ -94,17 +97,23 @@ def _age(pod: Pod, now: datetime) -> float:
 def pause(owner: ReplicaSet, owned: Collection[Pod], now: datetime) -> float:
     """Seconds to wait before creating pods.
 
-    Pods with a `nodeName` bypass the scheduler, so a node that is lost or rejects them gets their replacements too. The
-    wait doubles with each round of such pods, and ends when they are gone.
+    The scheduler does not know why a node rejects a pod, and a pod with a `nodeName` goes to its node whatever has
+    happened there. So their replacements would fail too. The wait doubles with each round of such pods, and ends when
+    they are gone.
     """
-    if not pods.pinned(owner.spec.template):
+    pinned = pods.pinned(owner.spec.template)
+    lost = (p for p in owned if p.rejected or (pinned and (p.status.phase == "Failed" or pods.disrupted(p))))
+    ages = [_age(p, now) for p in lost if not _is_long_rejected(p, now)]
+    if not ages:
         return 0.0
-    lost = [p for p in owned if p.status.phase == "Failed" or pods.disrupted(p)]
-    if not lost:
-        return 0.0
-    wait = backoff.delay(len(lost) // max(owner.spec.replicas, 1), 1.0, _MAX_BACKOFF)
-    newest = max(p.metadata.creation_timestamp or now for p in lost)
-    return max(0.0, wait - (now - newest).total_seconds())
+    missing = max(1, owner.spec.replicas - len(_counted(owned)))
+    # The pods of one round are created in the same second, unless they are many.
+    rounds = min(len(set(ages)), len(ages) // missing)
+    return max(0.0, backoff.delay(rounds, 1.0, _MAX_BACKOFF) - min(ages))
+
+
+def _is_long_rejected(pod: Pod, now: datetime) -> bool:
+    return pod.rejected and _age(pod, now) > _REJECTION_MEMORY.total_seconds()
 
 
 def _deletion_rank(pod: Pod, neighbours: Mapping[str, int], now: datetime) -> tuple[object, ...]:

@@ -5,6 +5,7 @@ A pod's name is free again only when the old one's object is gone, which its nod
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from datetime import datetime
@@ -14,13 +15,13 @@ from typing import Any
 
 import msgspec
 
+from kybern import backoff
 from kybern.api import selectors
 from kybern.api.errors import StatusError
 from kybern.api.kinds.apps import CONTROLLER_REVISIONS, STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.types import Object, Pod
 from kybern.api.types.workloads import ControllerRevision, StatefulSet
-from kybern.api.wellknown import POD_REJECTED
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.client.events import WARNING
@@ -45,8 +46,10 @@ INDEX_LABEL = "apps.kubernetes.io/pod-index"
 _STEM = "claim-stem"
 # Restarts from which a pod that keeps crashing is not expected to recover by itself.
 _CRASH_LOOP = 3
-# Seconds for which a rejected pod stays. Its node would reject the next one at once, and nobody could read why.
-_REJECTED_INTERVAL = 10.0
+# Seconds for which a rejected pod stays: at first, and at most. Its node would reject the next one at once, and nobody
+# could read why.
+_INITIAL_BACKOFF = 10.0
+_MAX_BACKOFF = 300.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,11 +106,12 @@ def plan(owner: StatefulSet, owned: Collection[Pod], current: str, newest: str, 
     return Plan(delete=outdated)
 
 
-def _is_newly_rejected(pod: Pod, newest: str, now: datetime) -> bool:
-    """Whether a node has just refused a pod whose replacement would be the same."""
-    created = pod.metadata.creation_timestamp
-    is_new = created is not None and 0 <= (now - created).total_seconds() < _REJECTED_INTERVAL
-    return is_new and revision_of(pod) == newest and pod.status.message.startswith(POD_REJECTED)
+def _time_to_stay(pod: Pod, newest: str, rounds: int, now: datetime) -> float:
+    """Seconds until a rejected pod is replaced by the same again, after so many `rounds` of that; 0 for other pods."""
+    age = (now - (pod.metadata.creation_timestamp or now)).total_seconds()
+    if not pod.rejected or revision_of(pod) != newest or age < 0:
+        return 0.0
+    return max(0.0, backoff.delay(rounds, _INITIAL_BACKOFF, _MAX_BACKOFF) - age)
 
 
 def _max_unavailable(owner: StatefulSet) -> int:
@@ -301,6 +305,8 @@ class StatefulSetController(Controller):
         indices.by_controller(self._pods)
         indices.by_controller(self._revisions)
         self._pod_control = PodControl(self.client, self.events)
+        # By StatefulSet: how often each rejected pod was replaced since the set last had all of its pods ready.
+        self._rejections: dict[Key, Counter[str]] = {}
 
     def _owner(self, pod: Pod) -> Iterable[Key]:
         above = pod.controller
@@ -315,6 +321,7 @@ class StatefulSetController(Controller):
         owner = self._sets.get(key)
         selector = selectors.from_label_selector(owner.spec.selector) if owner is not None else None
         if owner is None or selector is None or selector.empty:
+            self._rejections.pop(key, None)
             return None
         if owner.deleting:
             left = indices.controlled(self._pods, owner.uid)
@@ -342,16 +349,27 @@ class StatefulSetController(Controller):
         # Before any pod is deleted, so that its claims go with it even if this process does not get further.
         await self._apply_retention(owner, owned)
         await self._restore_identity(owner, owned)
-        due = tuple(pod for pod in step.delete if not _is_newly_rejected(pod, todo.name, now))
+        due, waits = self._back_off(owner, step.delete, todo.name, now)
         refused = await self._create(owner, step, owned, revisions) + await self._pod_control.delete(owner, due)
         await self._update_status(
             owner, await self.decide(key, len(owned), partial(status, owner, owned, todo.name, now))
         )
         if refused:
             raise refused[0]
-        if len(due) < len(step.delete):
-            return 1.0
-        return pods.next_available(owned, owner.spec.min_ready_seconds, now)
+        available_in = pods.next_available(owned, owner.spec.min_ready_seconds, now)
+        return min(waits if available_in is None else (*waits, available_in), default=None)
+
+    def _back_off(
+        self, owner: StatefulSet, unwanted: Sequence[Pod], newest: str, now: datetime
+    ) -> tuple[list[Pod], list[float]]:
+        """Return the pods to delete now, and the seconds for which each of the others stays."""
+        rounds = self._rejections.pop(owner.key, Counter())
+        waits = {pod.name: _time_to_stay(pod, newest, rounds[pod.name], now) for pod in unwanted}
+        due = [pod for pod in unwanted if not waits[pod.name]]
+        rounds.update(pod.name for pod in due if pod.rejected)
+        if rounds and owner.status.ready_replicas < owner.spec.replicas:
+            self._rejections[owner.key] = rounds
+        return due, list(filter(None, waits.values()))
 
     async def _create(
         self, owner: StatefulSet, step: Plan, owned: Collection[Pod], revisions: Sequence[ControllerRevision]

@@ -30,4 +30,4 @@ def test_a_revision_becomes_current_after_min_ready_seconds(seconds, current):
 @pytest.mark.parametrize(("seconds", "newest", "stays"), [(1, "new", True), (11, "new", False), (1, "fixed", False)])
 def test_a_rejected_pod_stays_for_a_while_unless_its_template_has_changed(seconds, newest, stays):
     pod = _pod(phase="Failed", message="Pod was rejected: forbidden sysctl")
-    assert statefulsets._is_newly_rejected(pod, newest, BEGIN + timedelta(seconds=seconds)) is stays
+    assert bool(statefulsets._time_to_stay(pod, newest, 0, BEGIN + timedelta(seconds=seconds))) is stays

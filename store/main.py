@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import gc
 import logging
 import sys
@@ -20,6 +21,7 @@ from kybern import daemon, pki
 from kybern.clock import SystemClock
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig
+from kybern.formats import snapshots
 from kybern.version import version
 from store.server.core import GROUP_STORE
 from store.server.member import StoreMember
@@ -53,7 +55,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return daemon.fail(NAME, error)
 
     async def run(process: daemon.Daemon) -> None:
-        await serve(config, process)
+        try:
+            await serve(config, process)
+        except daemon.StartupError as error:
+            raise await _with_own_copy(error, config) from error.__cause__
 
     return daemon.run(NAME, run, log_level=config.log.level, log_format=config.log.format)
 
@@ -73,6 +78,24 @@ def check(config: StoreConfig) -> None:
         raise daemon.StartupError(
             f"the certificate {config.tls.cert} is for {identity.name!r}, but this member's name is {config.name!r}"
         )
+
+
+async def _with_own_copy(error: daemon.StartupError, config: StoreConfig) -> daemon.StartupError:
+    """The error, which names the member's newest scheduled backup if it is about damaged data."""
+    from store.raft.storage.datadir import ADVICE  # noqa: PLC0415 - as in `serve`
+
+    copies: list[snapshots.Backup] = []
+    if (folder := config.backup_directory) is not None and str(error).endswith(ADVICE):
+        with contextlib.suppress(OSError):
+            copies = await asyncio.to_thread(snapshots.list_backups, folder, config.name)
+    if not copies:
+        return error
+    return daemon.StartupError(
+        f"{error}. If neither is possible, go back to this member's copy of {copies[-1].time:%Y-%m-%d %H:%M} UTC, "
+        f"which loses all later changes: stop the masters and the store, move {config.data_dir} aside, and run "
+        f"`kybern store snapshot restore {copies[-1].file}`",
+        retry=error.retry,
+    )
 
 
 async def serve(config: StoreConfig, process: daemon.Daemon) -> None:

@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+import subprocess
+import sys
 import time
+from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
@@ -125,3 +128,17 @@ async def test_backup_is_restored_into_a_scratch_store_and_compared(
         await member.core.propose(StoreCommand(put=put(b"new")), PutOutcome)
         assert await asyncio.to_thread(run, [*verify, str(copy)]) == 0
         assert json.loads(capsys.readouterr().out)["changed"] == 1
+
+
+def test_a_damaged_member_names_its_newest_copy(certificates: Certificates, tmp_path: Path) -> None:
+    config = scheduled(store_config(certificates), tmp_path / "copies")
+    config.data_dir.mkdir()
+    (config.data_dir / "identity.json").write_text("damaged")
+    (tmp_path / "copies").mkdir()
+    older, newer = (snapshots.backup_name(config.name, datetime(2026, 1, day, tzinfo=UTC), day) for day in (1, 2))
+    for name in (older, newer):
+        (tmp_path / "copies" / name).touch()
+    (tmp_path / "store.yaml").write_text(dump(config))
+    command = [sys.executable, "-m", "store.main", "--config", str(tmp_path / "store.yaml")]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    assert f"kybern store snapshot restore {tmp_path / 'copies' / newer}" in ended.stderr

@@ -9,6 +9,7 @@ from functools import partial
 from kybern import reasons
 from kybern.api.records.nodes import pull_faults
 from kybern.api.records.nodes.pull_faults import PullFault
+from kybern.api.syntax.counts import parse_count
 from kybern.api.types import Container, Event
 from kybern.findings import IMAGE, REGISTRY, Finding, Next, Ref
 from kybern.formatting import argument, command_line, kubectl, sentence
@@ -17,6 +18,7 @@ from master.explain import faults_in_messages
 from master.explain.owners import edit, set_in
 
 _LOGIN = "--docker-username=USER --docker-password=PASSWORD"
+_NODE_PORTS = range(30000, 32768)
 
 
 def image_problem(
@@ -113,10 +115,22 @@ def _of_registry(fault: PullFault, image: str, why: str, namespace: str, *, by_h
             return Finding(
                 reasons.REGISTRY_RATE_LIMITED, f"The registry {host} allows no more pulls: {why}.", step, about
             )
+        case "Unreachable" if port := _node_port_on_localhost(host):
+            cause = f"Image {image} cannot be pulled, and node ports do not answer on localhost: {why}."
+            text = f"If the registry is a Service with the node port {port}, name a node's address as its mirror"
+            step = Next(text, _configure(host, f"mirrors=http://NODE_ADDRESS:{port}"))
+            return Finding(reasons.REGISTRY_UNREACHABLE, cause, step, about)
         case "Unreachable":
             cause = f"The registry of image {image} is down, or cannot be reached from the node: {why}."
             return Finding(reasons.REGISTRY_UNREACHABLE, cause + _or_push(image), by_hand, about)
     return None
+
+
+def _node_port_on_localhost(host: str) -> int:
+    """The port of a registry on loopback, if that is in the usual range of node ports; 0 for any other registry."""
+    name, _, port = host.rpartition(":")
+    number = parse_count(port)
+    return number if name in ("localhost", "127.0.0.1", "[::1]") and number in _NODE_PORTS else 0
 
 
 def _of_login(fault: PullFault, image: str, why: str, namespace: str) -> Finding | None:

@@ -16,7 +16,7 @@ from kybern.api.resources import NODES
 from kybern.api.types import Node, Pod, Taint
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.findings import Finding, Next, Ref
-from kybern.formatting import count, labels, sentence, several, size
+from kybern.formatting import argument, count, labels, sentence, several, size
 from kybern.reasons import (
     AFFINITY,
     ANTI_AFFINITY,
@@ -127,12 +127,15 @@ def explain_unschedulable(world: ClusterState, pod: Pod, message: str, where: Re
 
 def _at_volumes(world: ClusterState, pod: Pod, nodes: Sequence[Node], message: str, where: Ref) -> Finding | None:
     """What rules out the nodes that have the pod's data."""
-    left, places = list(nodes), []
+    left, places, movable = list(nodes), [], []
     for claim in claims_of(world, pod):
         volume = world.get(PERSISTENT_VOLUMES, AnyObject, claim.wanted.get("volumeName") or "-")
         if volume is not None and len(names := _nodes_of(volume, nodes)) < len(nodes):
             left = [node for node in left if node.name in names]
             places.append(f"{claim.name} is on {several(names) if names else 'no node of the cluster'}")
+            # A replicated volume has a second copy, and a driver's volume is not Kybern's to move.
+            if "csi" not in volume.wanted and not replication.in_force(volume.metadata.annotations, volume.wanted):
+                movable.append(claim.name)
     if not places:
         return None
     locations = "; the data of ".join(places[:3])
@@ -145,11 +148,21 @@ def _at_volumes(world: ClusterState, pod: Pod, nodes: Sequence[Node], message: s
         cause = f"No node can run the pod: the data of {locations}, and its nodeSelector or nodeAffinity forbids that."
         return Finding(VOLUME_ELSEWHERE, cause, edit(where, "Let the pod run there"))
     if (finding := _funnel(pod, left, where)) is not None:
-        return replace(finding, cause=f"The data of {locations}. {finding.cause}")
+        step = _or_move(finding.next, pod, movable, nodes) if finding.reason == NODES_CORDONED else finding.next
+        return replace(finding, cause=f"The data of {locations}. {finding.cause}", next=step)
     # The scheduler's reasons are about all nodes, and a further one would not help.
     cause = f"The data of {locations}, and the pod does not fit there. The scheduler says: {_told(message)}."
     step = Next("Move what is in its way there, or relax what it asks for", f"kubectl describe node {left[0].name}")
     return Finding(_by_message(message, where).reason, cause, step)
+
+
+def _or_move(uncordon: Next, pod: Pod, claims: Sequence[str], nodes: Sequence[Node]) -> Next:
+    """The step for a pod whose volumes are on a drained node. Only the user knows whether that node comes back."""
+    if not claims:
+        return uncordon
+    target = next((n.name for n in nodes if matches_node_affinity(pod, n) and _hindrance(pod, n) is None), "NODE")
+    moves = [f"`kybern volume move {argument(claim)} -n {pod.namespace} --to {target}`" for claim in claims]
+    return replace(uncordon, text=f"If the node is to be retired, run {several(moves)}. Otherwise uncordon it")
 
 
 def _nodes_of(volume: AnyObject, nodes: Sequence[Node]) -> list[str]:

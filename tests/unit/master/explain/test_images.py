@@ -60,3 +60,10 @@ def test_the_event_of_the_node_names_the_mirror_and_the_secret(fault, part):
     event = Event(metadata=ObjectMeta(annotations=annotations_of(fault)), message='Failed to pull image "app": no')
     finding = image_problem(Container(name="c", image="app"), "ErrImagePull", "no", Ref("Pod", "p", "shop"), [event])
     assert part in finding.next.command
+
+
+@pytest.mark.parametrize(("host", "is_named"), [("localhost:30500", True), ("127.0.0.1:30500", True), (HOST, False)])
+def test_a_registry_on_a_node_port_of_localhost_needs_a_mirror(host, is_named):
+    finding = why(f"dial tcp {host}: connect: connection refused", f"{host}/app:1")
+    assert ("node ports do not answer on localhost" in finding.cause) is is_named
+    assert (f"registries.{host}.mirrors=http://NODE_ADDRESS:30500" in finding.next.command) is is_named

@@ -41,3 +41,5 @@ async def test_why_names_what_is_wrong_with_the_node_of_the_volume(replicated, o
     assert finding is not None
     assert "data of data is on n9" in finding.cause
     assert command in finding.next.command
+    can_move = "unschedulable" in of_node and not replicated
+    assert ("`kybern volume move data -n shop --to n8`" in finding.next.text) is can_move

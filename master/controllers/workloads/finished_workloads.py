@@ -47,14 +47,21 @@ def plan(workload: Deployment | StatefulSet, pods: Sequence[Pod]) -> dict[str, A
         or any(pod.status.reason != finished_pods.FINISHED for pod in present)
     ):
         return None
-    statuses = [each for pod in present for each in pod.status.container_statuses]
+    if (ending := ending_of(present)) is None:
+        return None
+    annotations = {finished_pods.STOPPED: str(replicas), finished_pods.ENDING: msgspec.json.encode(ending).decode()}
+    return {"metadata": metadata | {"annotations": annotations}, "spec": {"replicas": 0}}
+
+
+def ending_of(pods: Iterable[Pod]) -> finished_pods.Ending | None:
+    """Return how the containers of finished pods have ended, or None if their statuses do not tell."""
+    statuses = [each for pod in pods for each in pod.status.container_statuses]
     ends = [each.state.terminated for each in statuses if each.state.terminated]
     earlier = [each.last_state.terminated for each in statuses if each.last_state.terminated]
     if not (moments := [each.finished_at for each in ends if each.finished_at]):
         return None
-    ending = finished_pods.Ending(max(moments), _highest_code(ends), _highest_code(earlier))
-    annotations = {finished_pods.STOPPED: str(replicas), finished_pods.ENDING: msgspec.json.encode(ending).decode()}
-    return {"metadata": metadata | {"annotations": annotations}, "spec": {"replicas": 0}}
+    out_of_memory = any(each.reason == "OOMKilled" and each.exit_code for each in ends)
+    return finished_pods.Ending(max(moments), _highest_code(ends), _highest_code(earlier), out_of_memory)
 
 
 def _highest_code(ends: Iterable[StateTerminated]) -> int:

@@ -95,6 +95,11 @@ def _counts(world: ClusterState, pod: Pod, status: ContainerStatus, ended: State
         return ended.exit_code != 0 or (pod.spec.restart_policy == "Always" and not may_finish)
     if status.state.waiting is not None:
         return True
+    if ended.exit_code == 0 and status.ready and status.restart_count < 2:
+        # A program may end by itself once, as to load a new configuration.
+        events = _about(world.events(pod), status.name)
+        if not any(event.reason in ("Killing", "Unhealthy") for event in events):
+            return False
     return ended.finished_at is not None and world.now - ended.finished_at < _RECENT
 
 

@@ -18,7 +18,7 @@ from master.explain.kinds.admission import refused
 from master.explain.kinds.ignored import not_carried_out
 from master.explain.kinds.nodes import explain_node
 from master.explain.kinds.pods import explain_pods
-from master.explain.owners import home
+from master.explain.owners import edit, home
 
 _REFUSALS = ("FailedCreate", "ReplicaSetCreateError")
 
@@ -79,6 +79,10 @@ def _finished(workload: AnyObject) -> Diagnosis | None:
         return None
     if finished_pods.is_done(annotations, replicas):
         return fine(about, "has finished")
+    if ending.out_of_memory:
+        cause = f"The program of {about.name} was killed because it ran out of memory, and is not restarted."
+        step = edit(about, "Raise its memory limit, and start it again")
+        return broken(about, f"has exited with {ending.exit_code}", Finding(reasons.OUT_OF_MEMORY, cause, step, about))
     cause = f"The program of {about.name} has exited with {ending.exit_code}, and is not restarted."
     step = Next("Start it", kubectl(about.namespace, "scale", str(about), "--replicas=1"))
     return broken(about, f"has exited with {ending.exit_code}", Finding(reasons.EXITED, cause, step, about))
@@ -89,7 +93,7 @@ def _by_own_status(world: ClusterState, deployment: AnyObject, about: Ref, desir
     available = int(deployment.found.get("availableReplicas") or 0)
     says = f"{available} of {desired} replicas are available"
     pods = world.selected(PODS, Pod, deployment.namespace, deployment.wanted.get("selector"))
-    below = explain_pods(world, _of_interest(deployment, pods))
+    below = explain_pods(world, _of_interest(deployment, pods, is_short=available < desired))
     if any(verdict.state is State.BROKEN for verdict in below):
         return broken(about, says, *below)
     return waiting(about, says, *below) if available < desired or below else fine(about, says)
@@ -153,7 +157,7 @@ def explain_pod_owner(world: ClusterState, owner: AnyObject) -> Diagnosis:
         return broken(
             about, f"has created {created} of {count(desired, 'pod')}: the rest were rejected", refused(refusal, where)
         )
-    pods = _of_interest(owner, pods_of(world, owner))
+    pods = _of_interest(owner, pods_of(world, owner), is_short=ready < desired)
     below = explain_pods(world, pods)
     if any(v.state is State.BROKEN for v in below):
         return broken(about, says, *below)
@@ -172,9 +176,9 @@ def _pinned_to(world: ClusterState, owner: AnyObject) -> Node | None:
     return world.get(NODES, Node, name) if name else None
 
 
-def _of_interest(owner: AnyObject, pods: Sequence[Pod]) -> list[Pod]:
-    """Terminating pods matter only if their replacement needs their name."""
-    return [p for p in pods if not p.deleting or owner.kind == "StatefulSet"]
+def _of_interest(owner: AnyObject, pods: Sequence[Pod], *, is_short: bool) -> list[Pod]:
+    """Terminating pods matter only if their replacement needs their name, and rejected ones while they have none."""
+    return [p for p in pods if (not p.deleting or owner.kind == "StatefulSet") and (is_short or not p.rejected)]
 
 
 def _counts(owner: AnyObject) -> tuple[int, int, int]:

@@ -52,6 +52,8 @@ class Ending(Frozen, rename="camel", omit_defaults=True):
     exit_code: int = 0
     # The highest exit code of the containers' previous runs, if any container was restarted.
     earlier_exit_code: int = 0
+    # Whether a container was killed for its memory.
+    out_of_memory: bool = False
 
 
 def is_final(pod_annotations: Mapping[str, str], exit_code: int | None, restarts: int) -> bool:

@@ -103,3 +103,8 @@ async def test_a_failed_pod_is_not_blamed_on_the_sidecar_that_was_stopped_after_
     explanation = await cluster.why("pod", "p")
     assert explanation.finding is not None
     assert (explanation.finding.cause[:19], explanation.others) == ("Container c crashes", ())
+
+
+@pytest.mark.parametrize(("restarts", "state"), [(1, "Fine"), (2, "Broken")])
+async def test_one_exit_without_an_error_is_no_fault_of_a_container_that_is_ready(restarts: int, state: str) -> None:
+    assert (await restarted(ended(0, "Completed"), restarts).why("pod", "p")).state == state

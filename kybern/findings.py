@@ -103,7 +103,7 @@ class Finding(_Record):
     # Other objects that this cause breaks, such as the workloads of a lost node.
     affected: tuple[Ref, ...] = ()
     # Values from the cause that code needs, because it must not read the sentence: the closed ports of
-    # IngressPortClosed, and the scarce resource of Evicted.
+    # IngressPortClosed, the scarce resource of Evicted, and the kinds of NodeNotFollowing.
     details: tuple[str, ...] | UnsetType = UNSET
 
     def has_detail(self, value: str) -> bool:

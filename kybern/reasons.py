@@ -199,6 +199,8 @@ DUPLICATE_NODE = _reason("DuplicateNode")
 NODE_CONTESTED = _reason("NodeContested")
 # The node's Ingress proxy does not listen.
 INGRESS_PROXY_DOWN = _reason("IngressProxyDown")
+# It listens, but a request to the node's address gets no answer.
+INGRESS_PROXY_SILENT = _reason("IngressProxySilent")
 # The node's [firewall](../firewall.md) keeps visitors from its Ingress proxy. An Ingress or a Gateway has this
 # finding if that holds for all of its nodes.
 INGRESS_PORT_CLOSED = _reason("IngressPortClosed")
@@ -242,12 +244,16 @@ OBJECT_UNREADABLE = _reason("ObjectUnreadable")
 # The API refuses the status that the node writes.
 NODE_STATUS_REFUSED = _reason("NodeStatusRefused")
 POD_STATUS_REFUSED = _reason("PodStatusRefused")
+# The Node lacks labels of `node.yaml`, because the API does not take them from a node.
+NODE_LABELS_REFUSED = _reason("NodeLabelsRefused")
 # No packets get through between the pods of two nodes.
 POD_NETWORK_BROKEN = _reason("PodNetworkBroken")
 # Only small ones do.
 LARGE_PACKETS_LOST = _reason("LargePacketsLost")
 # The node does not forward its pods' packets.
 POD_TRAFFIC_BLOCKED = _reason("PodTrafficBlocked")
+# The node reaches the masters, but not by way of their Service.
+SERVICES_UNREACHABLE = _reason("ServicesUnreachable")
 # Pods get no answer from the cluster DNS, or it cannot listen.
 CLUSTER_DNS_UNREACHABLE = _reason("ClusterDnsUnreachable")
 CLUSTER_DNS_DOWN = _reason("ClusterDnsDown")
@@ -393,8 +399,8 @@ TOPOLOGY_SPREAD = _reason("TopologySpread", BLOCKS_SCHEDULING)
 SCHEDULING_FAILS = _reason("SchedulingFails")
 # The scheduler gives another reason.
 UNSCHEDULABLE = _reason("Unschedulable", BLOCKS_SCHEDULING)
-# A pod has been starting, or a workload has lacked pods, for ten minutes without a known cause; or a deleted pod does
-# not stop.
+# A workload is short of ready pods and has not advanced for a minute, and no other finding tells why. That is critical
+# if it has no ready pod. Or another pod has been starting for ten minutes, or a deleted pod does not stop.
 OVERDUE = _reason("Overdue", SYMPTOM_OF_STOPPED_CONTROLLERS)
 
 # A pod that its node rejects has the reason of its status, such as OutOfcpu.
@@ -454,7 +460,7 @@ READINESS_PROBE_FAILS = _reason("ReadinessProbeFails")
 READINESS_GATE = _reason("ReadinessGate")
 # Somebody has frozen it with `docker pause`. With containerd, only a probe finds that.
 CONTAINER_PAUSED = _reason("ContainerPaused")
-# The pod's node has not picked it up.
+# The pod's node has not picked it up. `kybern why` also says so of the node.
 NODE_SILENT = _reason("NodeSilent")
 # The pod has ended for good.
 EVICTED = _reason("Evicted", MINOR)
@@ -499,7 +505,7 @@ NO_ENDPOINTS = _reason("NoEndpoints")
 PORT_NOT_NAMED = _reason("PortNotNamed")
 PORT_NOT_LISTENED = _reason("PortNotListened")
 PORT_ON_LOOPBACK = _reason("PortOnLoopback")
-# It has no external address, or not all of its ports are served there.
+# It has had no external address for a minute, or its load balancer leaves out a port or refuses a change.
 NO_LOAD_BALANCER = _reason("NoLoadBalancer")
 PORT_NOT_SERVED = _reason("PortNotServed")
 # A node leaves out rules of a Service, NetworkPolicy, pod or namespace.

@@ -21,8 +21,9 @@ from kybern.client.interface import Client
 from kybern.client.revocations import RevocationFollower
 from kybern.client.settings import SettingsFollower
 from kybern.clock import Clock, SystemClock
+from kybern.config import validation
 from kybern.config.addresses import split
-from kybern.config.agent_files import REVOCATIONS_FILE
+from kybern.config.agent_files import CLAIM, REVOCATIONS_FILE
 from kybern.config.live import LiveSettings
 from kybern.config.loading import load
 from kybern.config.models import CriRuntime as CriConfig
@@ -118,8 +119,14 @@ def check(config: NodeConfig) -> None:
     """Check what can be checked before anything is opened; `load` has checked the settings.
 
     Raises:
-        StartupError: when the certificate is not this node's, or root is needed and not there.
+        StartupError: when the certificate is not this node's, root is needed and not there, or a new node has a label
+            that it may not set.
     """
+    if not (config.data_dir / CLAIM).exists():
+        try:
+            validation.check_own_labels("labels", config.labels)
+        except ValueError as error:
+            raise StartupError(str(error)) from None
     if isinstance(config.runtime, DockerConfig | CriConfig) or config.network:
         daemon.require_root("running containers")
     identity = pki.check_files(config.tls.cert, config.tls.key, config.tls.ca, SystemClock().now())

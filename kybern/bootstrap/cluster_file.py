@@ -376,6 +376,7 @@ def check_options(options: NodeOptions) -> None:
     """
     with _as_user_error():
         validation.check_labels("--label", options.labels or {})
+        validation.check_own_labels("--label", options.labels or {})
         validation.check_reserved("--reserve", options.reserved or {})
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 from kybern.api import quantity
 from kybern.api.helpers import sysctls
+from kybern.api.helpers.node_labels import is_restricted_label
 from kybern.api.syntax import ip, names
 from kybern.config.addresses import split
 from kybern.config.cloud import cloud_socket
@@ -334,6 +335,20 @@ def check_labels(field: str, labels: Mapping[str, str]) -> None:
     for key, value in labels.items():
         if problems := names.qualified(key) or names.label_value(value):
             raise ValueError(f"{field}: {key}={value}: {problems[0]}")
+
+
+def check_own_labels(field: str, labels: Mapping[str, str]) -> None:
+    """Check that a new node may give itself these labels. `load` does not, because a node in use must still start.
+
+    Raises:
+        ValueError: naming the label, and how it can be set.
+    """
+    for key, value in labels.items():
+        if is_restricted_label(key):
+            raise ValueError(
+                f"{field}: a node may not give itself the label {key}; leave it out, and when the node has joined, "
+                f"run `kubectl label node NAME {key}={value}`"
+            )
 
 
 def check_reserved(field: str, reserved: Mapping[str, str]) -> None:

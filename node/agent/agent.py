@@ -48,6 +48,7 @@ from node.agent.nodestatus.claimant import Claimant, Standing
 from node.agent.nodestatus.lease import NodeLease
 from node.agent.nodestatus.registration import NodeRegistration
 from node.agent.nodestatus.status import NodeHealth, eviction_margin, resources_of
+from node.agent.nodestatus.uptake import Uptake
 from node.agent.pleg import PLEG
 from node.agent.pod.workers import PodWorkers
 from node.agent.pod_range import follow_pod_range
@@ -181,6 +182,7 @@ class Agent:
             lambda: (config.name, self.registration.uid),
         )
         self.workers = PodWorkers(self._node, self.pods, static, replace(self._node, statuses=self._mirrors))
+        self._uptake = Uptake(self.pods, self.workers, clock)
         self._lease = NodeLease(config, client, clock, lambda: self.registration.uid, self.workers.started.is_set)
         self.metrics = AgentMetrics(self._node, self.workers)
         self._build_housekeeping(client, sources, csi, dependencies)
@@ -485,7 +487,8 @@ class Agent:
         if self._closing:
             return NodeHealth("node is shutting down")
         problem = self._runtime_health.problem
-        return NodeHealth(problem and f"container runtime: {problem}", self._gate.problem, self._disk_problem)
+        of_pods = self._uptake.problem(is_possible=bool(self.registration.uid) and not problem)
+        return NodeHealth(problem and f"container runtime: {problem}", self._gate.problem, self._disk_problem, of_pods)
 
     def _low_signals(self) -> frozenset[str]:
         return self._eviction_manager.low | ({thresholds.NODE_DISK} if self._disk_full else set())

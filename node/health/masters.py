@@ -64,12 +64,12 @@ class MasterCheck:
             elif min(own[informer], informer.revision) > stream.revision > 0:
                 reasons[informer] = "it waits for a revision that the store has not reached"
         if reasons:
-            what = several([informer.kind.resource.plural for informer in reasons], limit=6)
+            kinds = tuple(informer.kind.resource.plural for informer in reasons)
             cause = (
                 f"The node is connected to the master at {stream.master.address}, but does not learn of changes to "
-                f"{what}: {next(iter(reasons.values()))}."
+                f"{several(kinds, limit=6)}: {next(iter(reasons.values()))}."
             )
-            yield Finding(NODE_NOT_FOLLOWING, cause, restart_agent())
+            yield Finding(NODE_NOT_FOLLOWING, cause, restart_agent(), details=kinds)
 
 
 def _unreadable(informers: Iterable[Informer[Any]]) -> Iterator[Finding]:

@@ -7,7 +7,8 @@ from typing import Any
 
 from cryptography import x509
 
-from kybern.api import errors, resources, wellknown
+from kybern.api import errors, resources
+from kybern.api.helpers.node_labels import is_restricted_label
 from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_IDENTITY
 from kybern.api.kinds.storage import CSI_NODES
@@ -30,33 +31,6 @@ _BOOKKEEPING = ("resourceVersion", "managedFields")
 _CLAIM_STATUS = ("capacity", "conditions", "allocatedResources", "allocatedResourceStatuses")
 _POD_CLAIM_STATUS = ("resourceClaimStatuses", "extendedResourceClaimStatus", "nodeAllocatableResourceClaimStatuses")
 _API_SOURCES = ("serviceAccountToken", "clusterTrustBundle", "podCertificate")
-
-# Labels in Kubernetes' domains affect scheduling, and a compromised node must not attract other pods. These are the
-# ones that an agent reports about its host.
-_KUBERNETES_DOMAINS = ("kubernetes.io", "k8s.io")
-_KUBELET_LABELS = frozenset(
-    {
-        wellknown.LABEL_HOSTNAME, wellknown.LABEL_ARCH, wellknown.LABEL_OS,
-        wellknown.LABEL_ARCH_BETA, wellknown.LABEL_OS_BETA, "beta.kubernetes.io/instance-type",
-        wellknown.LABEL_INSTANCE_TYPE, "node.kubernetes.io/windows-build",
-        wellknown.LABEL_REGION_BETA, wellknown.LABEL_ZONE_BETA,
-        "failure-domain.kubernetes.io/region", "failure-domain.kubernetes.io/zone",
-        wellknown.LABEL_REGION, wellknown.LABEL_ZONE,
-    }
-)  # fmt: skip
-_KUBELET_LABEL_DOMAINS = ("kubelet.kubernetes.io", "node.kubernetes.io")
-
-
-def is_restricted_label(label: str) -> bool:
-    """Whether a node may not set a label on itself."""
-    domain, slash, _ = label.partition("/")
-    if not slash or label in _KUBELET_LABELS or not _within(domain, _KUBERNETES_DOMAINS):
-        return False
-    return not _within(domain, _KUBELET_LABEL_DOMAINS)
-
-
-def _within(domain: str, parents: tuple[str, ...]) -> bool:
-    return any(domain == p or domain.endswith(f".{p}") for p in parents)
 
 
 class NodeRestriction:

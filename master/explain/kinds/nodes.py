@@ -21,6 +21,8 @@ from master.explain.kinds import cloud
 
 # A node renews its certificate when this much time is left.
 _SHORTEST_CERTIFICATE = timedelta(days=120)
+# A pod that its node has not picked up after this time is not just slow.
+UNTOUCHED = timedelta(seconds=30)
 _PRESSURES = {
     "MemoryPressure": "memory", "DiskPressure": "disk space", "PIDPressure": "process numbers",
 }  # fmt: skip
@@ -29,9 +31,36 @@ _PRESSURES = {
 def explain_node(world: ClusterState, node: Node) -> Diagnosis:
     """The verdict on a node."""
     verdict = node_health(node, world.now)
+    if verdict.state is State.FINE and (idle := _takes_up_no_pods(world, node)) is not None:
+        return also(idle, verdict.findings)
     if verdict.state is State.FINE and node.spec.unschedulable:
         return also(_cordoned(world, node), verdict.findings)
     return verdict
+
+
+def _takes_up_no_pods(world: ClusterState, node: Node) -> Diagnosis | None:
+    """The verdict on a node that has stopped taking up its pods. Its agent may be unable to say so itself."""
+    pods = (p for p in world.find(PODS, Pod, fields=f"spec.nodeName={node.name}") if not p.deleting)
+    waits = [(world.now - _bound_at(pod, world.now), pod) for pod in pods]
+    taken_up = min((wait for wait, pod in waits if not _is_untouched(pod)), default=timedelta.max)
+    ignored = sorted(str(pod.key) for wait, pod in waits if _is_untouched(pod) and UNTOUCHED < wait < taken_up)
+    if not ignored:
+        return None
+    cause = f"The agent of node {node.name} has not picked up pod {several(ignored)}, nor any pod since."
+    step = Next("On that machine, read the agent's log", "journalctl -u kybern-node", node.name)
+    return broken(
+        ref(node, "Node"), "is said to be ready, but starts no pods", Finding(reasons.NODE_SILENT, cause, step)
+    )
+
+
+def _bound_at(pod: Pod, now: datetime) -> datetime:
+    scheduled = pod.condition("PodScheduled")
+    return (scheduled.last_transition_time if scheduled else None) or pod.metadata.creation_timestamp or now
+
+
+def _is_untouched(pod: Pod) -> bool:
+    """Whether a pod's node has not written anything about it."""
+    return pod.status.phase in ("", "Pending") and not pod.status.container_statuses and not pod.status.start_time
 
 
 def node_health(node: Node, now: datetime) -> Diagnosis:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import timedelta
 
 from kybern import reasons
 from kybern.api.helpers.pods.tolerations import FAILOVER_CONDITION, UNREACHABLE, WAITING_EVENT
@@ -11,7 +10,6 @@ from kybern.api.printers.pods import summarize
 from kybern.api.records.compose import like_docker
 from kybern.api.resources import NODES
 from kybern.api.types import Container, ContainerStatus, Node, Pod
-from kybern.api.wellknown import POD_REJECTED
 from kybern.explain.model import Diagnosis, State, broken, fine, waiting
 from kybern.findings import SCHEDULER, Finding, Next, Ref
 from kybern.formatting import ago, count, kubectl, ref, sentence, several
@@ -21,7 +19,7 @@ from master.explain.cluster_state import ClusterState
 from master.explain.kinds import backups
 from master.explain.kinds.containers import configuration, container_problem
 from master.explain.kinds.finalizers import explain_terminating
-from master.explain.kinds.nodes import explain_node
+from master.explain.kinds.nodes import UNTOUCHED, explain_node
 from master.explain.kinds.scheduling import explain_unschedulable
 from master.explain.kinds.volumes import claims_of, explain_binding, volume_problem
 from master.explain.owners import edit, home, read_log
@@ -29,8 +27,6 @@ from master.explain.owners import edit, home, read_log
 # A pod's status names the resource only in this message, which is the same from a kubelet.
 _SCARCE_RESOURCE = r"low on resource: ([\w-]+)"
 _DEFAULT_SCHEDULER = "default-scheduler"
-# A pod that its node has not picked up after this time is not just slow.
-_UNTOUCHED = timedelta(seconds=30)
 
 
 def explain_pod(world: ClusterState, pod: Pod) -> Diagnosis:
@@ -193,7 +189,7 @@ def _failed(pod: Pod, about: Ref, where: Ref, findings: tuple[Finding, ...]) -> 
         scarce = messages.search(_SCARCE_RESOURCE, message)
         cause, details = f"The node evicted the pod: {message}.", (scarce[1],) if scarce else ()
         return broken(about, "was evicted", Finding(reasons.EVICTED, cause, step, details=details))
-    if pod.status.message.startswith(POD_REJECTED):
+    if pod.rejected:
         cause = f"Node {pod.spec.node_name} rejected the pod: {message.partition(': ')[2]}."
         step = edit(where, "Change what the pod asks for, or leave out nodeName so that the scheduler picks a node")
         if reason == "SysctlForbidden":
@@ -236,7 +232,7 @@ def _not_yet(world: ClusterState, pod: Pod, about: Ref, pod_status: str) -> Diag
     if latest is not None and not pod.status.container_statuses:
         finding = volume_problem(world, pod, latest.message) or configuration(latest.message, home(world, pod, "Pod"))
         return broken(about, f"has been unable to start for {lasts}", finding)
-    if not pod.status.container_statuses and started is not None and world.now - started > _UNTOUCHED:
+    if not pod.status.container_statuses and started is not None and world.now - started > UNTOUCHED:
         cause = f"The agent of node {pod.spec.node_name} has not picked up the pod after {lasts}."
         step = Next("Check the agent", f"kybern why node/{pod.spec.node_name}")
         return broken(about, "is scheduled but not started", Finding(reasons.NODE_SILENT, cause, step))

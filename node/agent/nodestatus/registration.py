@@ -19,6 +19,7 @@ from kybern import reasons
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.cloud import AGENT_ADDRESS_TYPES, PROVIDED_NODE_IP
+from kybern.api.helpers.node_labels import is_restricted_label
 from kybern.api.records import replication
 from kybern.api.records.compose import docker_extras, finished_pods, like_docker
 from kybern.api.records.nodes import node_findings
@@ -32,8 +33,8 @@ from kybern.clock import Clock, rfc3339, until_tick
 from kybern.config.cloud import has_external_cloud
 from kybern.config.models import Cluster, NodeConfig
 from kybern.config.rules import thresholds
-from kybern.findings import Finding
-from kybern.formatting import sentence
+from kybern.findings import Finding, Next
+from kybern.formatting import command_line, sentence, several
 from kybern.problems import problems
 from kybern.timing import timing
 from kybern.version import git_version
@@ -49,7 +50,7 @@ from node.agent.nodestatus.status import (
     resources_of,
     without_heartbeats,
 )
-from node.findings import see_log
+from node.findings import see_log, warning
 
 log = logging.getLogger(__name__)
 
@@ -58,6 +59,8 @@ KUBERNETES_VERSION = "1.37.0"
 CHECK_INTERVAL = 10.0
 _CONFLICT_RETRY_INTERVAL = 0.2
 _SHUTDOWN_TIMEOUT = 3.0
+# Seconds for the labels, so that a webhook that hangs leaves time for the status.
+_LABELS_TIMEOUT = 5.0
 # Legacy (0.6.0): its masters and clients take a node without these, or `finished_pods.FEATURE`, for an older one.
 _FEATURES = (PORT_ERRORS, node_findings.FEATURE, wellknown.LOCAL_SOURCE_FEATURE)
 
@@ -104,6 +107,7 @@ class NodeRegistration:
         # The Node's uid; empty unless this machine is the node.
         self.uid = ""
         self._outdated = False
+        self._is_described = False
         self._certificate_expires = ""
         self._written: dict[str, Any] = {}
         self._written_at = -math.inf
@@ -159,7 +163,7 @@ class NodeRegistration:
             wellknown.LABEL_OS_BETA: "linux",
             wellknown.LABEL_ARCH_BETA: machine_info.architecture(),
             **self._proxy_labels(),
-            **self._config.labels,
+            **{key: value for key, value in self._config.labels.items() if not is_restricted_label(key)},
         }
 
     def _proxy_labels(self) -> dict[str, str]:
@@ -174,6 +178,8 @@ class NodeRegistration:
             return
         if node.uid != self.uid or self._outdated:
             await self._register(node)
+        elif not self._is_described:
+            await self._describe(node)
         try:
             await self._report()
         except StatusError as error:
@@ -189,6 +195,8 @@ class NodeRegistration:
     async def announce_shutdown(self) -> None:
         """Mark the Node, if a master answers, so that its silence is not taken for a fault."""
         if self.uid:
+            # A further attempt would take the mark away again.
+            self._is_described = True
             with contextlib.suppress(StatusError, TimeoutError):
                 async with asyncio.timeout(_SHUTDOWN_TIMEOUT):
                     await self._annotate(wellknown.NODE_SHUTDOWN, "true")
@@ -207,13 +215,39 @@ class NodeRegistration:
     async def _annotate(self, name: str, value: str | None) -> None:
         await self._patch({"metadata": {"annotations": {name: value}}})
 
-    async def _register(self, node: Node) -> None:
+    async def _describe(self, node: Node) -> None:
+        """Write the Node's metadata, or report why that fails. Pods do not wait for it."""
+        missing = [f"{k}={v}" for k, v in self._config.labels.items() if node.metadata.labels.get(k) != v]
+        restricted = [label for label in missing if is_restricted_label(label.partition("=")[0])]
+        self._is_described = False
+        try:
+            async with asyncio.timeout(_LABELS_TIMEOUT):
+                await self._write_metadata(node)
+        except (StatusError, TimeoutError) as error:
+            if isinstance(error, StatusError) and error.reason in (Reason.CONFLICT, Reason.NOT_FOUND):
+                raise
+            why = sentence(str(error) or "no answer")
+            cause, step = f"The node's labels are out of date, because the API refuses them: {why}.", see_log()
+        else:
+            if not restricted:
+                self._is_described = True
+                problems().resolve(reasons.NODE_LABELS_REFUSED)
+                return
+            cause = f"The node runs without {several(restricted)} of its node.yaml, which a node may not give itself."
+            line = command_line("kubectl", "label", "node", node.name, *restricted, "--overwrite")
+            step = Next("Take that out of node.yaml, and set it as an administrator", line)
+        problems().report(warning(reasons.NODE_LABELS_REFUSED, cause, step), after=CHECK_INTERVAL)
+
+    async def _write_metadata(self, node: Node) -> None:
         # A node whose proxy was turned off must not be sent any more clients. The masters' labels are theirs.
         labels = dict.fromkeys(() if is_autostarted(node) else (SERVING, *PORT_LABELS.values())) | self.labels()
         if any(node.metadata.labels.get(k) != v for k, v in labels.items()):
             await self._patch({"metadata": {"labels": labels}})
         if wellknown.NODE_SHUTDOWN in node.metadata.annotations:
             await self._annotate(wellknown.NODE_SHUTDOWN, None)
+
+    async def _register(self, node: Node) -> None:
+        await self._describe(node)
         if self._claimant.replaces and (devices := [name for name in node.status.capacity if "/" in name]):
             # They were the other machine's. A kubelet does the same.
             await self._patch({"status": {"capacity": dict.fromkeys(devices, "0")}}, "status")

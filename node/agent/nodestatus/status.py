@@ -29,6 +29,7 @@ class NodeHealth:
     runtime_problem: str = ""
     network_problem: str = ""
     disk_problem: str = ""
+    pods_problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +103,7 @@ def conditions_of(
         "ContainerRuntimeNotReady": health.runtime_problem,
         "NetworkNotReady": health.network_problem,
         reasons.DISK_NOT_WRITABLE: health.disk_problem,
+        "PodsNotTakenUp": health.pods_problem,
     }
     problems = {reason: problem for reason, problem in by_reason.items() if problem}
     if not problems:

@@ -10,6 +10,9 @@ import pytest
 import yaml
 
 from kybern import pki
+from kybern.config import agent_files
+from kybern.config.loading import load
+from kybern.config.models import NodeConfig
 from kybern.daemon import EXIT_CONFIG, EXIT_FAILURE, StartupError
 from kybern.pki import Identity, KeyPair
 from node import main
@@ -118,3 +121,13 @@ def test_a_directory_that_cannot_be_used(tmp_path: Path) -> None:
         main.data_dir_lock(tmp_path / "file" / "data"),
     ):
         raise AssertionError("never entered")
+
+
+def test_a_role_label_is_refused_unless_the_node_has_run_before(
+    tmp_path: Path, authority: KeyPair, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = configure(tmp_path, authority, labels={"node-role.kubernetes.io/worker": "true"})
+    assert "may not give itself the label node-role.kubernetes.io/worker" in fails(path, capsys)
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / agent_files.CLAIM).write_text("{}")
+    main.check(load(path, NodeConfig))

@@ -347,3 +347,12 @@ def test_init_force_does_not_split_a_cluster_of_several_masters(
 def test_the_certificate_names_the_api_address(tmp_path: Path) -> None:
     assert init(tmp_path, "--api-address=127.0.0.9") == 0
     assert "127.0.0.9" in str(load_certificates(tmp_path / "pki/master.crt")[0].extensions)
+
+
+def test_a_node_cannot_join_with_a_role_label(first: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    bundle, folder = tmp_path / "n1.tar", tmp_path / "n1"
+    assert run(["certs", "node", "n1", "--address", "192.168.1.101", "--out", str(bundle), "--dir", str(first)]) == 0
+    options = ["--label", "node-role.kubernetes.io/worker=true", "--data-dir", str(folder / "data")]
+    assert run(["join", "node", "--bundle", str(bundle), "--dir", str(folder), *options]) == 1
+    assert "kubectl label" in " ".join(capsys.readouterr().err.split())
+    assert not (folder / "node.yaml").exists()

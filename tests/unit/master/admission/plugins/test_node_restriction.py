@@ -10,11 +10,12 @@ import msgspec
 import pytest
 from cryptography import x509
 
+from kybern.api.helpers.node_labels import is_restricted_label
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, VOLUME_IDENTITY
 from kybern.api.records.record_json import encode
 from kybern.api.records.replication import RECORD, Policy, Replication, Standing
 from kybern.document import Document
-from master.admission.plugins.node_restriction import NodeRestriction, is_restricted_label
+from master.admission.plugins.node_restriction import NodeRestriction
 from tests.unit.master.admission.plugins.csr import csr
 from tests.unit.master.admission.plugins.pods import OTHER_POD, OWN_POD, mirror_pod
 from tests.unit.master.lookups import KINDS, NODE, check, denial, lookup_of, stored

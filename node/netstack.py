@@ -63,7 +63,7 @@ from node.network.reconciler import NetworkReconciler
 from node.network.settings import settings_of
 from node.network.source_guard import SOURCE_TABLE, SourceGuard
 from node.proxy import legacy
-from node.proxy.connections import Endpoints, pods_behind, try_endpoints
+from node.proxy.connections import Endpoints, pods_behind, try_endpoints, visit
 from node.proxy.conntrack import Conntrack, KernelConntrack, NoConntrack
 from node.proxy.health_checks import HealthCheckServer
 from node.proxy.ingress.launcher import ProxyLauncher
@@ -305,6 +305,10 @@ class NetworkStack:
         """The ports on which the Ingress proxy listens now."""
         return self._ingress.ports if self._ingress.problem == "" else ()
 
+    def proxy_entrance(self) -> Target | None:
+        """Where the Ingress proxy takes visitors' plain HTTP now, if it listens."""
+        return next((Target(self.settings.address, port) for port in self.proxy_ports()), None)
+
     async def proxy_has_stopped(self, addresses: Collection[str]) -> bool:
         """Return whether the Ingress proxy is known to send no request to these addresses."""
         return await self._ingress.has_stopped(addresses)
@@ -324,8 +328,11 @@ class NetworkStack:
         async def in_the_way(target: Target) -> Sequence[Key]:
             return await self.policies.in_the_way(service.namespace, target.address, target.port, as_proxy=as_proxy)
 
-        response = await try_endpoints(endpoints, in_the_way, as_proxy=as_proxy)
-        response.by_cni = self.settings.by_cni
+        async def proxy_error() -> int:
+            return await visit(entrance) if as_proxy and (entrance := self.proxy_entrance()) else 0
+
+        response, error = await asyncio.gather(try_endpoints(endpoints, in_the_way, as_proxy=as_proxy), proxy_error())
+        response.by_cni, response.proxy_error = self.settings.by_cni, error
         return response
 
     async def published(self, request: pb.PublishedRequest) -> pb.PublishedResponse:

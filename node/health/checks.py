@@ -17,7 +17,7 @@ from kybern.problems import FindingSet
 from kybern.tasks import supervise
 from node.agent.agent import Agent
 from node.connection.failover import Failover
-from node.health import certificate, devices, firewall, pods
+from node.health import certificate, devices, firewall, pods, visits
 from node.health.claims import ClaimSizeCheck
 from node.health.copies import StrayCopyCheck, write_caches
 from node.health.directories import StrayDirectoryCheck
@@ -105,6 +105,9 @@ def checks_of(
             Check("network", stack.findings, 10, after=15),
             Check("name servers", stack.silent_name_servers, 10, after=25),
             Check("pod network", network.look, 10, after=25),
+            # Two looks must fail.
+            Check("Ingress proxy", partial(visits.of_proxy, stack.proxy_entrance), 30, after=35),
+            Check("routing of Services", partial(visits.of_services, stack.informers), 30, after=35),
             Check("firewall", partial(firewall.look, stack.proxy_ports, stack.load_balancers), 30),
         ]
     return checks

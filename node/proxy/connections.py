@@ -1,4 +1,4 @@
-"""Tries whether this node, or its Ingress proxy, gets a connection to the endpoints of a Service.
+"""Tries whether this node and its Ingress proxy reach the endpoints of a Service, and whether the proxy answers.
 
 The proxy's counters would not do: they say nothing about a site without visitors, nor that a fault is over.
 """
@@ -19,6 +19,7 @@ from ipaddress import IPv4Network
 from itertools import islice
 
 from kybern.api.types import EndpointSlice
+from kybern.api.types.ingresses import HEALTH_PATH
 from kybern.connections import CONNECT_TIMEOUT, MAX_ENDPOINTS
 from kybern.key import Key
 from kybern.pb.v1 import node_agent_pb2 as pb
@@ -48,7 +49,7 @@ async def try_endpoints(
 ) -> pb.ConnectResponse:
     """Connect to the endpoints at once. Those that have left the Service meanwhile are not reported."""
     chosen = _spread(endpoints())
-    errors = await asyncio.gather(*(_connect(target, as_proxy=as_proxy) for _, target in chosen))
+    errors = await asyncio.gather(*(connect(target, as_proxy=as_proxy) for _, target in chosen))
     current = endpoints()
     response = pb.ConnectResponse(ports=list(current))
     for (name, target), error in zip(chosen, errors, strict=True):
@@ -69,7 +70,29 @@ def _spread(endpoints: Endpoints) -> list[tuple[str, Target]]:
     ]
 
 
-async def _connect(target: Target, *, as_proxy: bool) -> int:
+async def visit(proxy: Target) -> int:
+    """Send the proxy a request, and return the number of the error, or 0.
+
+    A connection alone proves nothing, because the kernel accepts it for a program that hangs.
+    """
+    request = f"GET {HEALTH_PATH} HTTP/1.0\r\n\r\n".encode()
+    family = socket.AF_INET if proxy.address.version == 4 else socket.AF_INET6
+    loop = asyncio.get_running_loop()
+    try:
+        with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as connection:
+            async with asyncio.timeout(CONNECT_TIMEOUT):
+                await loop.sock_connect(connection, (str(proxy.address), proxy.port))
+                await loop.sock_sendall(connection, request)
+                await loop.sock_recv(connection, 4096)
+    except ConnectionResetError:
+        # That is its answer if it expects the PROXY protocol from this address.
+        pass
+    except OSError as error:
+        return error.errno or errno.ETIMEDOUT
+    return 0
+
+
+async def connect(target: Target, *, as_proxy: bool = False) -> int:
     """The number of the error, or 0.
 
     The last packet of the handshake is delayed, and a reset takes its place. So the program usually does not see the

@@ -117,6 +117,8 @@ CLASS_ANNOTATION = wellknown.ANNOTATION_INGRESS_CLASS
 PROXY_READY = "IngressProxyReady"
 # That condition's message for the moment before the proxy listens.
 STARTING = "HAProxy has not started yet"
+# The proxy answers this itself. No rule can take it, or a tenant could have the nodes taken for dead.
+HEALTH_PATH = "/.well-known/kybern/healthz"
 # The reason of the masters' event about an Ingress that no node serves.
 NO_PROXY = reasons.NO_PROXY
 # The annotation of a Namespace with the hosts that are reserved for it.

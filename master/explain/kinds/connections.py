@@ -16,11 +16,11 @@ from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.gateways import CONTROLLER
 from kybern.api.types.ingresses import Ingress, IngressClass, is_ours
-from kybern.connections import Attempt, Evidence
+from kybern.connections import Attempt, Evidence, describe_failure, silent_proxy
 from kybern.explain.model import Diagnosis, State, broken
 from kybern.findings import Finding, Next
 from kybern.formatting import kubectl, several
-from kybern.linux import ECONNREFUSED, ETIMEDOUT, describe_errno
+from kybern.linux import ECONNREFUSED
 from kybern.struct import replace
 from master.explain.cluster_state import AnyObject, ClusterState, Connections
 from master.explain.kinds.admitting import Guest, admit, closed_to_visitors
@@ -51,6 +51,10 @@ def with_connections(world: ClusterState, subject: Object, verdict: Diagnosis) -
             continue
         for node, why in _without_evidence(way, evidence):
             world.lacks(question, f"whether node {node} reaches Service {way.service.name}: it {why}")
+        if dead := list(_dead_proxies(way, evidence)):
+            return broken(
+                verdict.chain[0].object, "is behind a proxy that answers no request", *dead, *verdict.findings
+            )
         if failed := _failures(way, evidence):
             says = f"has a backend that {_nodes(failed)} cannot reach"
             if isinstance(subject, Service):
@@ -127,6 +131,12 @@ def _without_evidence(way: _Way, evidence: Evidence) -> Iterator[tuple[str, str]
             yield node, "does not send requests there yet"
 
 
+def _dead_proxies(way: _Way, evidence: Evidence) -> Iterator[Finding]:
+    for node, error in sorted(evidence.dead_proxies.items()):
+        if not way.ports.isdisjoint(evidence.ports.get(node, ())):
+            yield silent_proxy(error, node)
+
+
 def _failures(way: _Way, evidence: Evidence) -> list[Attempt]:
     """A pod that refuses all nodes is starting or ending. It does not count while another pod answers."""
     attempts = [attempt for attempt in evidence.attempts if attempt.port_name in way.ports]
@@ -152,9 +162,8 @@ def _finding(world: ClusterState, way: _Way, evidence: Evidence, failed: Sequenc
         guest = (Guest.PROXY if evidence.proxy_is_pod else Guest.NODES) if way.as_proxy else Guest.VISITORS
         step = admit(world, service, names[0], first.port, guest)
         return Finding(reason, f"{_policies_keep(names)} {who} from {target}.", step)
-    error = "no answer" if first.error == ETIMEDOUT else describe_errno(first.error).lower()
     place = f", on node {pod.spec.node_name}" if pod else ""
-    cause = f"There is no connection for {who} to {target}{place}: {error}."
+    cause = f"There is no connection for {who} to {target}{place}: {describe_failure(first.error)}."
     if pod is not None and first.error == ECONNREFUSED and all(each.error for each in evidence.attempts):
         return Finding(reason, cause, Next("See where its program listens", kubectl(pod.namespace, "logs", pod.name)))
     text = f"Look for a firewall or a missing route between node {first.node} and {first.address}. On that node"

@@ -46,6 +46,7 @@ async def gather_evidence(handlers: Handlers, agents: NodeAgents, question: Conn
         {name: frozenset(answer.ports) for name, answer in answered.items()},
         {name: answer for name, answer in by_node.items() if isinstance(answer, str)},
         proxy_is_pod=not any(answer.by_cni for answer in answered.values()),
+        dead_proxies={name: answer.proxy_error for name, answer in answered.items() if answer.proxy_error},
     )
 
 

@@ -17,10 +17,10 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.types.acme import CHALLENGE_PATH
+from kybern.api.types.ingresses import HEALTH_PATH
 from kybern.config.models import Cluster, ClusterIngress
 from kybern.config.settings import overlay
 from master.controllers.network.acme import self_check
-from node.proxy.ingress.config.requests import HEALTH_PATH
 from tests.integration.node.ingress_proxy import until
 from tests.integration.node.ingress_scene import Scene, scene_in
 

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from kybern.api.types.ingresses import HEALTH_PATH
 from node.proxy.ingress.config.annotations.regexes import MAX_REQUEST_PATH
 from node.proxy.ingress.config.forwarding import Forwarding
 
-# For load balancers. No rule can take it, or a tenant could have the nodes taken for dead.
-HEALTH_PATH = "/.well-known/kybern/healthz"
 # Keys of the maps are a host and a path, and authentication servers get both inside a URL.
 _HOST = r"^(?=.{1,260}$)(?:[\w-]++(?:\.[\w-]++)*+\.?|\[[0-9A-Fa-f:.]++\])(?::[0-9]{1,5})?$"
 # A `..` segment would lead from a rule's path to one that no rule serves. Servers differ in what ends a segment.

@@ -159,3 +159,12 @@ async def test_nodes_must_reach_a_service_if_they_pass_on_its_visitors(spec: dic
     cluster = shop(GOOD, service=spec)
     cluster.evidence[False] = Evidence((GOOD, DENIED))
     assert (await cluster.why("service", "web")).state is state
+
+
+async def test_a_site_is_not_healthy_while_a_proxy_answers_no_request():
+    cluster = shop(GOOD)
+    cluster.evidence[True] = replace(cluster.evidence[True], dead_proxies={"n1": ETIMEDOUT})
+    explanation = await cluster.why("ingress", "web")
+    assert explanation.state is State.BROKEN
+    assert explanation.finding is not None
+    assert (explanation.finding.reason, str(explanation.finding.object)) == ("IngressProxySilent", "node/n1")

@@ -70,6 +70,7 @@ class CloudProvider:
         response: pb.EnsureLoadBalancerResponse = await self._call(
             "EnsureLoadBalancer", request, service, "SyncLoadBalancerFailed"
         )
+        self._events.record(service, "EnsuredLoadBalancer", "Ensured load balancer")
         # Packets may arrive with another destination: nodes must not answer for the address themselves.
         addresses = [{"ip": address, "ipMode": "Proxy"} for address in response.addresses]
         return [*addresses, *({"hostname": name} for name in response.hostnames)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Iterator, Mapping, Sequence
+from datetime import timedelta
 from typing import Any
 
 from kybern import reasons
@@ -29,6 +30,14 @@ from master.explain.kinds.classes import missing_ingress_class
 from master.explain.kinds.pods import explain_pods
 from master.explain.kinds.routes import behind_firewalls, no_proxy_finding, proxy_finding
 from master.explain.kinds.scheduling import label_missing
+
+# The time that a controller gets to give a load balancer its address.
+_ADDRESS_TIMEOUT = timedelta(minutes=1)
+# The reasons of the events with which a cloud's controller ends an attempt to make or change a load balancer.
+_BALANCER_FAILED = frozenset({"SyncLoadBalancerFailed", "UpdateLoadBalancerFailed"})
+BALANCER_DONE = frozenset({"EnsuredLoadBalancer", "UpdatedLoadBalancer"})
+# It tries again within five minutes, so an older failure is over.
+_FAILURE_STANDS = timedelta(minutes=11)
 
 
 def explain_service(world: ClusterState, service: Service) -> Diagnosis:
@@ -64,13 +73,8 @@ def explain_backend(world: ClusterState, service: Service, ports: Sequence[Servi
         return (broken if any(v.state is State.BROKEN for v in below) else waiting)(about, says, *below)
     if wrong := _ports(world, service, service.spec.ports if ports is None else ports, ready):
         return broken(about, f"has {count(len(ready), 'ready pod')}, and a port that leads nowhere", *wrong)
-    if service.spec.type == "LoadBalancer" and not service.status.load_balancer.ingress:
-        return _no_address(world, service, about)
-    refused = next((c for c in service.status.conditions if c.type == PORTS_ERROR and c.true), None)
-    if refused is not None:
-        cause = f"The Service's load balancer does not serve all of its ports: {sentence(refused.message)}."
-        step = Next("See which ports are in use", "kubectl get services -A")
-        return broken(about, "has a port that is not served outside", Finding(reasons.PORT_NOT_SERVED, cause, step))
+    if (unserved := _of_balancer(world, service, about)) is not None:
+        return unserved
     says = "1 ready pod answers behind it" if len(ready) == 1 else f"{len(ready)} ready pods answer behind it"
     if ranges := service.source_ranges:
         says += f"; its outside addresses and node ports admit only {several([argument(each) for each in ranges])}"
@@ -208,8 +212,8 @@ def _without_selector(world: ClusterState, service: Service, about: Ref) -> Diag
         return fine(about, "is answered by each node itself")
     number = ready_endpoints(world, service)
     if service.key == PROXY_SERVICE:
-        if service.spec.type == "LoadBalancer" and not service.status.load_balancer.ingress:
-            return _no_address(world, service, about)
+        if (unserved := _of_balancer(world, service, about)) is not None:
+            return unserved
         if not number:
             return waiting(about, "leads to no Ingress proxy, so health checks fail; the first Ingress starts them")
         return fine(about, f"leads to the Ingress proxy of {count(number, 'node')}")
@@ -246,10 +250,39 @@ def _slices_of(service: Service) -> str:
     return f"{wellknown.LABEL_SERVICE_NAME}={service.name}"
 
 
+def _of_balancer(world: ClusterState, service: Service, about: Ref) -> Diagnosis | None:
+    """The verdict on a Service whose load balancer does not do all that it asks for; None for any other."""
+    if service.spec.type != "LoadBalancer":
+        return None
+    if not (addresses := service.status.load_balancer.ingress):
+        return _no_address(world, service, about)
+    step = Next("See what its controller reports", kubectl(service.namespace, "describe", str(about)))
+    left_out = [
+        f"{port.port}/{port.protocol} ({port.error})" for each in addresses for port in each.ports if port.error
+    ]
+    last = next((e for e in world.events(service) if e.reason in _BALANCER_FAILED | BALANCER_DONE), None)
+    if refused := next((c for c in service.status.conditions if c.type == PORTS_ERROR and c.true), None):
+        fault = f"does not serve all of its ports: {sentence(refused.message)}"
+        step = Next("See which ports are in use", "kubectl get services -A")
+    elif left_out:
+        fault = f"leaves out port {sentence(several(left_out))}"
+    elif last is not None and last.reason in _BALANCER_FAILED and world.now - world.time_of(last) < _FAILURE_STANDS:
+        fault = f"may serve other ports or nodes than it should, because the cloud refuses: {sentence(last.message)}"
+    else:
+        return None
+    finding = Finding(reasons.PORT_NOT_SERVED, f"The Service's load balancer {fault}.", step)
+    return broken(about, "has a port that is not served outside", finding)
+
+
 def _no_address(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
     event = next((e for e in world.events(service) if e.type == "Warning"), None)
     if event is None:
-        return waiting(about, "answers inside the cluster, and waits for an external address")
+        verdict = waiting(about, "answers inside the cluster, and waits for an external address")
+        if world.now - (service.metadata.creation_timestamp or world.now) < _ADDRESS_TIMEOUT:
+            return verdict
+        cause = "The Service's load balancer has no address yet, and no controller has said why."
+        step = Next("Read the log of the controller for load balancers, or install that", "kubectl get pods -A")
+        return also(verdict, [Finding(reasons.NO_LOAD_BALANCER, cause, step, severity=Severity.WARNING)])
     cause = f"The Service's load balancer has no address: {sentence(event.message.removeprefix('no address: '))}."
     step = Next("See which addresses are in use", "kubectl get services -A")
     if event.reason == "SyncLoadBalancerFailed":

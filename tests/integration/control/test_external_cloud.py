@@ -21,8 +21,10 @@ from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS
 from kybern.api.records.nodes.node_claims import CLAIM
+from kybern.api.types.base import Object, decode
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.api.wellknown import TAINT_OUT_OF_SERVICE
+from kybern.client.events import WARNING, EventRecorder
 from kybern.config.models import Cluster
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.findings import Finding, Ref
@@ -34,6 +36,7 @@ from master.apiserver.local_client import LocalClient
 from master.auth import users
 from master.controllers.cloud.provider import MachineGoneError
 from master.interface import User
+from tests.background import background
 from tests.integration.control.findings import Checked
 from tests.integration.control.served import ServedWorld, serving
 from tests.unit.master.cluster import NAMESPACE, deployment
@@ -395,3 +398,34 @@ async def test_a_grpc_provider_deletes_no_node_that_another_machine_has_taken_ov
         provider.is_gone = True
         await cloud.lose("n1")
         assert (cloud.node("n1") is None) == is_deleted
+
+
+@virtual
+async def test_what_the_clouds_controller_leaves_out_or_refuses_is_a_finding():
+    async with in_cloud() as cloud:
+        await cloud.initialize()
+        await cloud.client.create(resources.DEPLOYMENTS, deployment("web", 1), NAMESPACE)
+        document = service("web", 8000)
+        document["spec"] |= {"selector": {"app": "web"}, "ports": [{"port": 8000, "targetPort": 8080}]}
+        created = decode(await cloud.client.create(resources.SERVICES, document, NAMESPACE), Object)
+        await asyncio.sleep(40)
+        assert not await cloud.findings("NoLoadBalancer")
+        await asyncio.sleep(40)
+        assert await cloud.findings("NoLoadBalancer")
+
+        async def give_address(**more: Any) -> None:
+            status = {"status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.9", **more}]}}}
+            await cloud.controller.patch(resources.SERVICES, "web", status, NAMESPACE, subresource="status")
+            await asyncio.sleep(5)
+
+        await give_address(ports=[{"port": 8000, "protocol": "TCP", "error": "example.org/Unsupported"}])
+        assert "example.org/Unsupported" in (await cloud.findings("PortNotServed"))[0].cause
+        await give_address()
+        events = EventRecorder(cloud.client, "service-controller", cloud.world.clock)
+        async with background(events.run()):
+            events.record(created, "SyncLoadBalancerFailed", "no such certificate", type=WARNING)
+            await asyncio.sleep(5)
+            assert "no such certificate" in (await cloud.findings("PortNotServed"))[0].cause
+            events.record(created, "EnsuredLoadBalancer", "Ensured load balancer")
+            await asyncio.sleep(5)
+            assert not await cloud.findings("PortNotServed")

@@ -1,12 +1,13 @@
 """Queries node agents for what only they know: listening ports, connections to pods, and the node's settings.
 
-The answers are cached, and each health check sends only a few queries.
+The answers are cached, and each health check repeats only a few queries.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from typing import Generic, Protocol, TypeVar
 
@@ -22,6 +23,10 @@ V = TypeVar("V")
 
 _MAX_QUESTIONS = 16
 _TIMEOUT = 1.0
+# Seconds for which a check goes on with questions that have no current answer.
+_CATCH_UP_TIMEOUT = 2.0
+# Seconds by which a question may be overdue before its answer is no longer current.
+_MAX_DELAY = 60.0
 
 
 class Agents(Protocol):
@@ -63,17 +68,20 @@ class Answers(Generic[K, V]):
         self._lasts = lifetime_of
         self._due: dict[K, float] = {}
         self.known: dict[K, V] = {}
+        # The questions without a current answer for which the last `refresh` had no time.
+        self.unasked: set[K] = set()
 
     async def refresh(self, questions: Sequence[K], ask: Callable[[K], Awaitable[V]]) -> set[K]:
-        """Repeat the most overdue of `questions`, and return the questions whose answers have changed.
+        """Ask the new and the most overdue of `questions`, and return the questions whose answers have changed.
 
         Cached answers to any other questions are dropped.
         """
         now = self._clock.monotonic()
+        self.unasked = {q for q in questions if q in self.unasked or self._due.get(q, -math.inf) < now - _MAX_DELAY}
         # A new question waits behind the overdue ones, or a namespace that changes all the time would take every turn.
         self._due = {question: self._due.get(question, now) for question in questions}
         self.known = {question: answer for question, answer in self.known.items() if question in self._due}
-        due = sorted((q for q, at in self._due.items() if at <= now), key=self._due.__getitem__)[:_MAX_QUESTIONS]
+        due = sorted((q for q, at in self._due.items() if at <= now), key=self._due.__getitem__)
         changed = set()
 
         async def refresh_answer(question: K) -> None:
@@ -87,6 +95,9 @@ class Answers(Generic[K, V]):
                     changed.add(question)
                 self.known[question] = answer
             self._due[question] = now + self._lasts(answer)
+            self.unasked.discard(question)
 
-        await asyncio.gather(*map(refresh_answer, due))
+        while due and self._clock.monotonic() < now + _CATCH_UP_TIMEOUT:
+            await asyncio.gather(*map(refresh_answer, due[:_MAX_QUESTIONS]))
+            due = [question for question in due if question in self.unasked]
         return changed

@@ -19,7 +19,7 @@ from kybern.api.types.base import Object
 from kybern.api.types.policies import NetworkPolicy
 from kybern.explain.model import Diagnosis, State, fine
 from kybern.findings import Finding, Next, Ref, Severity, merged
-from kybern.formatting import command_line, ref
+from kybern.formatting import command_line, kubectl, printable, ref, sentence
 from kybern.sites import Site
 from kybern.struct import replace
 from master.explain.cluster_state import AnyObject, ClusterState, Connections, Ports
@@ -112,13 +112,14 @@ def examine(world: ClusterState, subject: Subject) -> Result:
             minor = (
                 about.kind in _MINOR_KINDS
                 or finding.reason in reasons.MINOR
-                or (isinstance(found, Pod) and found.finished)
+                or (isinstance(found, Pod) and found.finished and not subject.suspect.rejected)
             )
             # A stuck pod of a StatefulSet blocks its replacement, which needs the same name.
             blocks = is_pod and where.kind == "StatefulSet" and finding.reason == reasons.FINALIZER_HOLDS
             severity = Severity.WARNING if minor and not blocks else finding.severity
             about = where if about == subject.ref or about.kind == "ReplicaSet" else about
             own.append(replace(finding, object=about, severity=severity, affected=(where,) if about != where else ()))
+    own += _standstill(world, subject, found, where, verdict)
     ports = _ports_question(world, subject) if subject.resource == resources.SERVICES else None
     # The way of the proxy is a matter of the site.
     asked = [question for question in world.asked if not (question.as_proxy and subject.resource == resources.SERVICES)]
@@ -164,20 +165,55 @@ def _has_certificate_finding(about: Ref, verdict: Diagnosis) -> bool:
 def _reportable_findings(subject: Subject, verdict: Diagnosis, world: ClusterState) -> list[Finding]:
     """Return the findings of a diagnosis that are worth reporting.
 
-    Intended states are left out. An object that is still in progress yields only warnings until it is overdue; from
-    then on it yields at least one finding.
+    Intended states are left out. An object that is still in progress yields only warnings until it is overdue.
     """
     findings = [finding for finding in verdict.findings if finding.reason not in reasons.INTENDED]
-    if verdict.state is not State.WAITING:
+    if verdict.state is not State.WAITING or subject.suspect.is_overdue(world.now):
         return findings
-    overdue = subject.suspect.overdue
-    if overdue is None or world.now < overdue:
-        return [finding for finding in findings if finding.severity is Severity.WARNING]
-    cause = f"{subject.ref.kind} {subject.name} does not finish what it is doing: {verdict.clause}."
-    if subject.resource != PODS:
-        cause = f"{subject.ref.kind} {subject.name} lacks pods, and gets no more: {verdict.clause}."
-    step = Next("See its progress", why(subject.ref))
-    return findings or [Finding(reasons.OVERDUE, cause, step, subject.ref, severity=Severity.WARNING)]
+    return [finding for finding in findings if finding.severity is Severity.WARNING]
+
+
+def _standstill(
+    world: ClusterState, subject: Subject, found: Object, where: Ref, verdict: Diagnosis
+) -> Iterator[Finding]:
+    """Yield a finding for an object that is overdue. `nodes.py` drops it if another finding tells the cause."""
+    is_short = subject.suspect.shortage is not None
+    is_stuck = verdict.state is State.WAITING or (is_short and verdict.state is State.BROKEN)
+    # The advice to roll back is given for any rollout that waits.
+    told = [finding for finding in verdict.findings if finding.reason != reasons.ROLLOUT_STUCK]
+    if not is_stuck or not subject.suspect.is_overdue(world.now) or any(f.reason in reasons.INTENDED for f in told):
+        return
+    stuck = f"{where.kind} {where.name} {'stays short of ready pods' if is_short else 'makes no progress'}"
+    state = "; ".join([verdict.clause, *(f"{link.object} {link.says}" for link in verdict.chain[1:][-1:])])
+    if known := next((finding for finding in told if finding.severity is Severity.CRITICAL), None):
+        cause, step = f"{stuck}: {state}. {known.cause}", known.next
+    else:
+        cause = f"{stuck}, and no cause is known: {state}.{_last_error(world, found, verdict)}"
+        step = Next("See its events", kubectl(subject.namespace, "describe", str(verdict.chain[-1].object)))
+    severity = Severity.CRITICAL if is_short and not _has_ready_pod(world, subject, where) else Severity.WARNING
+    yield Finding(reasons.OVERDUE, cause, step, where, severity=severity)
+
+
+def _has_ready_pod(world: ClusterState, subject: Subject, where: Ref) -> bool:
+    """Whether a workload that is short of pods still serves. A Deployment may do so with those of an older revision."""
+    if where.kind == "Deployment" and (
+        above := world.get(resources.DEPLOYMENTS, AnyObject, where.name, where.namespace)
+    ):
+        return bool(above.found.get("readyReplicas"))
+    return subject.suspect.shortage is not None and subject.suspect.shortage.ready > 0
+
+
+def _last_error(world: ClusterState, found: Object, verdict: Diagnosis) -> str:
+    """Return a sentence with the latest warning about an object or the pods in its diagnosis, or nothing."""
+    pods = (
+        world.get(PODS, Pod, link.object.name, found.namespace) for link in verdict.chain if link.object.kind == "Pod"
+    )
+    events = (event for each in (found, *filter(None, pods)) for event in world.events(each) if event.type == "Warning")
+    if (last := max(events, key=world.time_of, default=None)) is None:
+        return ""
+    # The events of probes and hooks quote a container's output, which not every reader of findings may see.
+    is_quote = last.reason == "Unhealthy" or "Hook" in last.reason
+    return f" The last error is {printable(sentence(last.reason if is_quote else f'{last.reason}: {last.message}'))}."
 
 
 def _is_real_fault(world: ClusterState, subject: Subject, finding: Finding) -> bool:

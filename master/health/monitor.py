@@ -17,6 +17,7 @@ from kybern import reasons
 from kybern.api import offload, resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.cloud import MASTER_NODES
+from kybern.api.kinds.admissionregistration import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.records.backups import backup_state, recovery
 from kybern.api.records.users.credentials import USERS_NAMESPACE
@@ -37,7 +38,7 @@ from master.apiserver.server import ApiServer
 from master.explain.cluster_state import AnyObject
 from master.explain.dispatch import concerns, with_reported
 from master.explain.kinds import backups
-from master.health import deploys, masters, nodes, restores, volumes
+from master.health import deploys, masters, nodes, restores, volumes, webhooks
 from master.health.agents import Agents, Answers
 from master.health.digest import Digest
 from master.health.drains import DrainCheck
@@ -111,6 +112,7 @@ class HealthMonitor:
         self._replicated = Digest(volumes.replicated)
         self._local = Digest(volumes.local)
         self._journals = Digest(deploys.unfinished)
+        self._webhooks = {kind: Digest(webhooks.servers) for kind in (MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS)}
         self._backups = _CachedValue(self._backup_findings, clock)
         self._reading = asyncio.Lock()
         self._objects = ObjectChecks(server.cacher, server.registry, clock, self.requests)
@@ -216,6 +218,7 @@ class HealthMonitor:
                 found += map(self._attributed_to_workload, await self._daemon_findings(plane))
                 found += self._version_skew(plane)
             hosts = plane.hosts if not isinstance(plane, BaseException) else {}
+            found = webhooks.folded(found, (each for kind in self._webhooks.values() for each in kind.kept.values()))
             found = nodes.folded(
                 self._corrected_for_restore(found), list(self._nodes.kept.values()), self._outcome.stranded, hosts
             )
@@ -272,12 +275,15 @@ class HealthMonitor:
             return
         facts = await self._node_facts()
         down = {node.name for node in facts if not node.ready}
+        ready_since = {node.name: node.ready_since for node in facts if node.ready_since is not None}
         outcome, differing = await asyncio.gather(
-            self._objects.check(down, self.agents), self._check_node_settings(facts)
+            self._objects.check(down, ready_since, self.agents), self._check_node_settings(facts)
         )
         outcome.findings += [*differing, *await self._backups.get(), *self._expiring_users(), *await self._cut_off()]
         outcome.findings += await self._drains.findings([node.name for node in facts if node.cordoned and node.ready])
         outcome.findings += await self._lost_volumes({node.name for node in facts})
+        for kind, digest in self._webhooks.items():
+            await digest.refresh(self._server.cacher.of(kind).entries)
         self._outcome = outcome
 
     async def _lost_volumes(self, node_names: Container[str]) -> list[Finding]:

@@ -15,6 +15,15 @@ from kybern.struct import replace
 from kybern.version import from_git_version
 from master.explain.kinds.nodes import is_lost, node_health, published
 
+# By reason: those of the findings that tell more about the same fault of the same object.
+_BETTER_KNOWN_AS = {
+    reasons.LOGS_NOT_KEPT: (reasons.DISK_NOT_WRITABLE,),
+    reasons.SETTINGS_DIFFER: (reasons.SETTINGS_PENDING,),
+    reasons.INGRESS_PROXY_SILENT: (reasons.INGRESS_PROXY_DOWN, reasons.INGRESS_PORT_CLOSED),
+    reasons.SERVICES_UNREACHABLE: (reasons.SERVICE_RULES_STALE, reasons.CLUSTER_DNS_UNREACHABLE),
+    reasons.CLUSTER_DNS_UNREACHABLE: (reasons.CLUSTER_DNS_DOWN,),
+}
+
 
 class _NodeInfo(View):
     """The part of a Node's `status.nodeInfo` that has the agent's version."""
@@ -48,6 +57,7 @@ class NodeFacts:
     cordoned: bool
     revision: int
     troubled: Node | None
+    ready_since: datetime | None = None
 
 
 def facts_of(raw: bytes, now: datetime) -> NodeFacts:
@@ -56,6 +66,7 @@ def facts_of(raw: bytes, now: datetime) -> NodeFacts:
     # A node that waits for its cloud gets a finding later, although its document stays the same.
     troubled = node if published(node) or uninitialized_taint(node) or node_health(node, now).findings else None
     version = from_git_version(info.kubelet_version) if "+kybern" in info.kubelet_version else ""
+    ready_since = next((c.last_transition_time for c in node.status.conditions if c.type == "Ready" and c.true), None)
     return NodeFacts(
         node.name,
         node.internal_ip,
@@ -65,6 +76,7 @@ def facts_of(raw: bytes, now: datetime) -> NodeFacts:
         node.spec.unschedulable,
         node.revision,
         troubled,
+        ready_since and min(ready_since, now),
     )
 
 
@@ -116,15 +128,19 @@ def folded(
         )
         if machine is not None and node is not None:
             causes.absorb(machine, [node])
-    for disk in causes.with_reason({reasons.DISK_NOT_WRITABLE}):
-        by_key.pop((reasons.LOGS_NOT_KEPT, disk.object), None)
+    for finding in causes.with_reason(_BETTER_KNOWN_AS):
+        if any((reason, finding.object) in by_key for reason in _BETTER_KNOWN_AS[finding.reason]):
+            del by_key[finding.key]
     for standstill in causes.with_reason(reasons.STOPS_CONTROLLERS)[:1]:
         causes.absorb(standstill, causes.with_reason(reasons.SYMPTOM_OF_STOPPED_CONTROLLERS))
-    for finding in causes.with_reason({reasons.SETTINGS_PENDING}):
-        # The daemon knows best why its settings differ.
-        by_key.pop((reasons.SETTINGS_DIFFER, finding.object), None)
-    explained = {ref for f in by_key.values() if f.reason != reasons.OVERDUE for ref in (f.object, *f.affected)}
+    explained = {ref for f in by_key.values() if _is_cause(f) for ref in (f.object, *f.affected)}
     return merged(f for f in by_key.values() if f.reason != reasons.OVERDUE or f.object not in explained)
+
+
+def _is_cause(finding: Finding) -> bool:
+    """Whether a finding can tell why its objects are stuck. Most warnings are about something that works."""
+    is_fault = finding.severity is Severity.CRITICAL or finding.reason in (*reasons.MINOR, reasons.NODE_LOST)
+    return is_fault and finding.reason != reasons.OVERDUE
 
 
 class _Causes:

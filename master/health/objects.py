@@ -28,11 +28,13 @@ from kybern.sites import Sample, Site
 from master.explain.cluster_state import Answer, Connections, Ports
 from master.explain.kinds.containers import is_stop_by_node
 from master.explain.kinds.ignored import EVENT_REASONS
+from master.explain.kinds.services import BALANCER_DONE
 from master.health import examination, suspects
 from master.health.agents import Agents, Answers
 from master.health.cached_state import CachedState
 from master.health.digest import Digest
 from master.health.examination import Doubt, Result, Subject
+from master.health.shortages import Shortages
 from master.health.suspects import Suspect
 from master.health.unprovided import Unprovided
 from master.storage.cache.cacher import Cacher
@@ -40,10 +42,12 @@ from master.storage.entry import Entry
 
 log = logging.getLogger(__name__)
 
-# Seconds of CPU time that one check spends on new subjects, and on subjects that already have a result. With more
+# Seconds of CPU time that one check spends on subjects without a current result, and on the others. With more
 # subjects, the results are refreshed less often, and the check takes no longer.
-_BUDGET_NEW = 1.0
+_BUDGET_NEW = 3.0
 _BUDGET_AGAIN = 0.08
+# Seconds after which a result no longer shows that its subject is healthy.
+_RESULT_TIMEOUT = 60.0
 # Seconds of work after which the check yields to the event loop.
 _SLICE = 0.002
 # Seconds for which a workload keeps its findings while its new pods are too young to have any.
@@ -54,7 +58,9 @@ _PORTS_INTERVAL = 30.0
 _GOOD_CONNECTIONS_INTERVAL = 300.0
 _BAD_CONNECTIONS_INTERVAL = 20.0
 # The reasons of Normal events that clear an earlier warning.
-_CLEARING_REASONS = frozenset({SERVED, RULES_APPLIED, "SuccessfulCreate", "SuccessfulAttachVolume"})
+_CLEARING_REASONS = frozenset({SERVED, RULES_APPLIED, "SuccessfulCreate", "SuccessfulAttachVolume", *BALANCER_DONE})
+# Those that tell whether a pod waits for its image.
+_PULL_REASONS = frozenset({"Pulling", "Pulled"})
 
 # The key of one examination: namespace, kind, name or owner, and symptoms. Pods with the same owner and the same
 # symptoms share a key.
@@ -99,6 +105,7 @@ class ObjectChecks:
         self._digests: dict[Resource, Digest[tuple[str, str, Suspect]]] = {}
         self._events = Digest(_event)
         self._unprovided = Unprovided(cacher, registry)
+        self._shortages = Shortages()
         self._examined: dict[_Group, _Examined] = {}
         self._ports: Answers[Ports, Mapping[int, bool]] = Answers(clock, lambda _: _PORTS_INTERVAL)
         self._connections: Answers[Doubt, Evidence] = Answers(clock, _lifetime_of, NODE_TIMEOUT + 1)
@@ -108,10 +115,11 @@ class ObjectChecks:
         # For each finding, the pod whose diagnosis produced the finding.
         self.samples: dict[Identity, Ref] = {}
 
-    async def check(self, down: Container[str], agents: Agents | None) -> Outcome:
+    async def check(self, down: Container[str], ready_since: Mapping[str, datetime], agents: Agents | None) -> Outcome:
         """Examine as many suspects as the time budget allows, and return the findings about all objects.
 
         `down` names the nodes that are not ready. Their pods are listed as stranded instead of being examined.
+        `ready_since` has the other nodes.
         """
         await self._refresh()
         now = self._clock.now()
@@ -123,10 +131,14 @@ class ObjectChecks:
             self._told,
             self._requests,
         )
+        kept = (suspect for digest in self._digests.values() for _, _, suspect in digest.kept.values())
+        self._shortages.update(kept, ready_since, now)
         subjects, stranded, young = await self._subjects(down, now)
         self._examined = {group: known for group, known in self._examined.items() if group in subjects}
-        new = _round_robin((group for group in subjects if group not in self._examined), self._examined)
-        await self._examine(state, subjects, new, _BUDGET_NEW, now)
+        outdated = self._clock.monotonic() - _RESULT_TIMEOUT
+        current = {group for group, known in self._examined.items() if known.at >= outdated}
+        new = sorted((group for group in subjects if group not in current), key=self._examined_at)
+        await self._examine(state, subjects, _round_robin(new, current), _BUDGET_NEW, now)
         began = self._clock.monotonic()
         oldest_first = sorted((g for g, known in self._examined.items() if known.at < began - 1), key=self._examined_at)
         await self._examine(state, subjects, _round_robin(oldest_first), _BUDGET_AGAIN, now)
@@ -135,7 +147,7 @@ class ObjectChecks:
             changed = await self._ports.refresh(list(asking.values()), agents.ports)
             await self._examine(state, subjects, [g for g, ports in asking.items() if ports in changed], math.inf, now)
             await self._examine(state, subjects, await self._refresh_evidence(agents), math.inf, now)
-        outcome = Outcome(list(_unchecked(group for group in subjects if group not in self._examined)))
+        outcome = Outcome(list(_unchecked(group for group in subjects if not self._is_checked(group, outdated))))
         outcome.findings += examination.joined([known.result for known in self._examined.values()])
         owners = await self._owners(state, [*stranded, *young], now)
         for subject in stranded:
@@ -149,8 +161,15 @@ class ObjectChecks:
         return examination.workload_of_pod(state.world(self._clock.now()), pod)
 
     def _examined_at(self, group: _Group) -> float:
-        """Return the monotonic time at which a group was last examined."""
-        return self._examined[group].at
+        """Return the monotonic time at which a group was last examined, if ever."""
+        return self._examined[group].at if group in self._examined else -math.inf
+
+    def _is_checked(self, group: _Group, outdated: float) -> bool:
+        """Whether a group has a result from after that monotonic time, and the nodes were asked what it needs."""
+        if self._examined_at(group) < outdated:
+            return False
+        result = self._examined[group].result
+        return result.ports not in self._ports.unasked and self._connections.unasked.isdisjoint(result.doubts)
 
     def _told(self, question: Ports | Connections) -> Answer:
         """Return what the nodes have last answered to a query, or None if that is unknown."""
@@ -199,9 +218,11 @@ class ObjectChecks:
         failing = {workload.namespace for workload in self._earlier}
         for resource, digest in self._digests.items():
             is_pod = resource == PODS
-            for number, (namespace, name, suspect) in enumerate(_without_older_runs(digest.kept.values())):
+            for number, (namespace, name, kept) in enumerate(_without_older_runs(digest.kept.values())):
                 if number % 1000 == 0:
                     await asyncio.sleep(0)
+                if (suspect := self._shortages.judged(kept)) is None:
+                    continue
                 subject = Subject(resource, namespace, name, suspect)
                 if suspect.node in down:
                     stranded.setdefault((suspect.node, *_owner_key(subject)), subject)
@@ -311,7 +332,10 @@ def _event(entry: Entry) -> tuple[ObjectReference, str, Entry] | None:
     # A user who may write events must not be able to inject text into findings about another namespace.
     genuine = (about.namespace or "default") == entry.namespace
     is_relevant = (
-        event.type == "Warning" or event.reason in _CLEARING_REASONS or is_stop_by_node(event.reason, event.message)
+        event.type == "Warning"
+        or event.reason in _CLEARING_REASONS
+        or event.reason in _PULL_REASONS
+        or is_stop_by_node(event.reason, event.message)
     )
     return (about, event.reason, entry) if genuine and is_relevant else None
 

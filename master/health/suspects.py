@@ -6,7 +6,7 @@ Each suspect has a grace period, during which the object is assumed to be starti
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 import msgspec
@@ -34,7 +34,9 @@ from kybern.api.types.base import Condition, Object, ObjectMeta, OwnerReference,
 SETTLE = timedelta(seconds=20)
 # The time that a program gets to pass its readiness probe, after the probe's initial delay.
 SLOW_START = timedelta(seconds=45)
-# An object that is in progress for this long gets a finding even if no cause is known.
+# A workload that is short of ready pods gets a finding once its status has not changed for this long.
+STANDSTILL = timedelta(seconds=60)
+# Any other object that is in progress for this long gets a finding even if no cause is known.
 OVERDUE = timedelta(minutes=10)
 # The time allowed for a controller to notice a change, an autoscaler to get metrics, or a deletion to finish.
 _REACTION_TIMEOUT = timedelta(seconds=50)
@@ -42,6 +44,18 @@ _REACTION_TIMEOUT = timedelta(seconds=50)
 _SHORT_RUN = timedelta(minutes=10)
 # An evicted pod that has a controller is reported for this long.
 _EVICTION_REPORT_PERIOD = timedelta(minutes=5)
+
+
+@dataclass(frozen=True, slots=True)
+class Shortage:
+    """One generation of a workload that has fewer ready pods than it should."""
+
+    uid: str
+    generation: int
+    desired: int
+    ready: int
+    # Whether some of its pods do not even exist.
+    lacks_pods: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,12 +73,22 @@ class Suspect:
     node: str = ""
     # Whether the object is a pod that should be ready and is not.
     unready: bool = False
+    # Whether it is a pod that is being deleted, or one that its node has rejected and that its owner replaces.
+    leaving: bool = False
+    rejected: bool = False
+    # A pod's uid.
+    uid: str = ""
+    shortage: Shortage | None = None
     # The creation time of a CronJob's finished Job. Only the latest finished Job is examined.
     finished_run: datetime | None = None
 
     def is_due(self, now: datetime) -> bool:
         """Whether `now` lies in the period in which the object is examined."""
         return self.start <= now and (self.end is None or now < self.end)
+
+    def is_overdue(self, now: datetime) -> bool:
+        """Whether the object has been in progress for too long."""
+        return self.overdue is not None and self.overdue <= now
 
 
 class _Restarts(View):
@@ -124,7 +148,11 @@ def of_pod(raw: bytes, now: datetime) -> Suspect | None:
     scheduled = pod.condition("PodScheduled")
     symptoms = f"{summarize(pod).reason} {pod.ready} {scheduled.message if scheduled is not None else ''}"
     unready = not (pod.ready or pod.finished or pod.deleting)
-    return Suspect(*times, pod.controller, symptoms, "" if pod.finished else pod.spec.node_name, unready)
+    node, rejected = (
+        "" if pod.finished else pod.spec.node_name,
+        pod.rejected and pod.controller is not None and not pod.deleting,
+    )
+    return Suspect(*times, pod.controller, symptoms, node, unready, pod.deleting, rejected, pod.uid)
 
 
 def _times_of_pod(pod: Pod, now: datetime) -> tuple[datetime, datetime | None, datetime | None] | None:
@@ -140,7 +168,7 @@ def _times_of_pod(pod: Pod, now: datetime) -> tuple[datetime, datetime | None, d
     ready = pod.condition("Ready")
     changed = by_node(ready.last_transition_time if ready is not None else None)
     if pod.finished:
-        if pod.controller is None:
+        if pod.controller is None or pod.rejected:
             return changed, None, None
         # Its owner replaces it, and a Job says itself when it gives up.
         return (changed, None, changed + _EVICTION_REPORT_PERIOD) if pod.status.reason == "Evicted" else None
@@ -194,6 +222,7 @@ class _Spec(View):
     """The fields that the rules for suspects read from the spec of any kind."""
 
     replicas: int = 1
+    min_ready_seconds: int = 0
     suspend: bool = False
     conversion: _Conversion = _Conversion()
 
@@ -205,14 +234,36 @@ class _Status(View):
     conditions: tuple[Condition, ...] = ()
     observed_generation: int = 0
     replicas: int = 0
+    ready_replicas: int = 0
+    terminating_replicas: int = 0
+    number_ready: int = 0
     desired_number_scheduled: int = 0
     current_number_scheduled: int = 0
     active: msgspec.Raw = msgspec.Raw()
 
 
+class _Write(View):
+    """An entry of `managedFields`, which has the API server's time of a writer's last change."""
+
+    subresource: str = ""
+    time: datetime | None = None
+
+
+class _Metadata(ObjectMeta):
+    """An object's metadata with the times of its last changes."""
+
+    managed_fields: tuple[_Write, ...] = ()
+
+    def status_changed(self, now: datetime) -> datetime:
+        """Return when the object's status was last changed."""
+        times = (write.time for write in self.managed_fields if write.subresource == "status" and write.time)
+        return min(max(times, default=self.creation_timestamp or now), now)
+
+
 class Outline(Object):
     """The fields of an object other than a pod that show whether the object is in a steady state."""
 
+    metadata: _Metadata = msgspec.field(default_factory=_Metadata)
     spec: _Spec = _Spec()
     status: _Status = _Status()
 
@@ -232,19 +283,29 @@ def _always(subject: Outline, now: datetime) -> Suspect | None:
 
 
 def _workload(subject: Outline, now: datetime) -> Suspect | None:
-    """Suspect a workload that lacks pods, or whose controller has not seen its latest generation.
+    """Suspect a workload that is short of ready pods, or whose controller has not seen its latest generation.
 
-    The pods that exist are examined separately.
+    The pods that exist are examined separately, and `shortages.py` adds the time that they are allowed.
     """
-    status = subject.status
-    if status.observed_generation < subject.metadata.generation:
-        return Suspect(_grace_period_end(subject.metadata, now), now + _REACTION_TIMEOUT)
+    metadata, spec, status = subject.metadata, subject.spec, subject.status
+    start = _grace_period_end(metadata, now)
+    if status.observed_generation < metadata.generation:
+        return Suspect(start, now + _REACTION_TIMEOUT)
+    if finished_pods.is_down(metadata.annotations, spec.replicas):
+        return Suspect(start)
+    desired, created, ready = spec.replicas, status.replicas, status.ready_replicas
     if subject.kind == "DaemonSet":
-        lacking = status.current_number_scheduled < status.desired_number_scheduled
-    else:
-        is_down = finished_pods.is_down(subject.metadata.annotations, subject.spec.replicas)
-        lacking = is_down or status.replicas < subject.spec.replicas
-    return Suspect(_grace_period_end(subject.metadata, now), now + OVERDUE) if lacking else None
+        desired, created, ready = status.desired_number_scheduled, status.current_number_scheduled, status.number_ready
+    if ready >= desired:
+        return None
+    if subject.kind == "Deployment" and (created >= desired or status.terminating_replicas):
+        # Its ReplicaSets answer for the pods that exist.
+        return Suspect(start) if created < desired else None
+    # A StatefulSet creates no pod until the previous one has been ready for its minimum time.
+    overdue = metadata.status_changed(now) + STANDSTILL + timedelta(seconds=spec.min_ready_seconds if ready else 0)
+    return Suspect(
+        start, overdue, shortage=Shortage(subject.uid, metadata.generation, desired, ready, created < desired)
+    )
 
 
 def _job(job: Outline, now: datetime) -> Suspect | None:

@@ -14,6 +14,7 @@ from master.explain.owners import edit
 _SUBJECT = r'^(?:Error creating: )?(?P<what>[\w.]+) "[^"]*" is (?P<how>forbidden|invalid): '
 # How the message of a status with the reason InternalError begins.
 _INTERNAL_ERROR = "Internal error occurred: "
+_FAILED_CALL = r'failed calling webhook "(?P<name>[^"]*)":? ?(?P<why>.*)'
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +113,7 @@ _CASES: tuple[tuple[str, Callable[[_Case], Finding]], ...] = (
     (r"no PriorityClass with name (?P<name>\S+) was found", _priority),
     (r'error looking up service account [^:]*: serviceaccount "(?P<name>[^"]*)" not found', _account),
     (r'admission webhook "(?P<name>[^"]*)" denied the request:? ?(?P<why>.*)', _webhook),
-    (r'failed calling webhook "(?P<name>[^"]*)":? ?(?P<why>.*)', _silent_webhook),
+    (_FAILED_CALL, _silent_webhook),
     (r"ValidatingAdmissionPolicy '(?P<name>[^']*)'.* denied request:? ?(?P<why>.*)", _policy),
     (r"because it is being terminated", _terminating),
 )  # fmt: skip
@@ -125,6 +126,12 @@ def by_admission(message: str, where: Ref) -> Finding | None:
         if matched := messages.search(pattern, text):
             return explain(_Case(matched.groupdict(""), where))
     return None
+
+
+def failed_webhook(message: str) -> str:
+    """The name of the admission webhook whose failed call a message quotes; empty if it quotes none."""
+    matched = messages.search(_FAILED_CALL, message)
+    return matched["name"] if matched else ""
 
 
 def refused(message: str, where: Ref) -> Finding:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -48,6 +49,12 @@ class _ServiceReference(View):
 
 class _ClientConfig(View):
     service: _ServiceReference | None = None
+    url: str = ""
+
+    @property
+    def server(self) -> str:
+        """A name that is the same for all webhooks of one server."""
+        return f"{self.service.namespace}/{self.service.name}" if self.service else urlsplit(self.url).netloc
 
 
 class _Webhook(View):

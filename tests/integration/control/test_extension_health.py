@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from kybern import reasons
 from kybern.api import resources
 from kybern.api.errors import StatusError, unavailable
 from kybern.api.kinds.admissionregistration import (
@@ -18,7 +19,7 @@ from kybern.api.kinds.admissionregistration import (
     VALIDATING_WEBHOOKS,
 )
 from kybern.api.resources import CONFIG_MAPS, CUSTOM_RESOURCE_DEFINITIONS
-from kybern.findings import Finding
+from kybern.findings import Finding, Next, Ref
 from kybern.problems import PROBLEMS, Problems, problems
 from tests.integration.control.custom_kinds import CRON, GROUP, cron, definition
 from tests.integration.control.findings import Checked, checked, service
@@ -165,3 +166,17 @@ async def test_a_policy_without_its_parameters_is_a_finding():
         assert (await cluster.why(VALIDATING_POLICIES, "p")).state == "Broken"
         await cluster.client.create(CONFIG_MAPS, {"metadata": {"name": "limits"}}, NAMESPACE)
         assert await cluster.watch(8) == {()}
+
+
+@virtual
+async def test_a_dead_server_of_several_webhooks_is_one_finding():
+    async with checked() as cluster:
+        await register(cluster.world, VALIDATING_WEBHOOKS, hook("secrets", clientConfig=BY_SERVICE))
+        await register(cluster.world, MUTATING_WEBHOOKS, hook("pods", clientConfig=BY_SERVICE, name="b.hooks.example"))
+        await cluster.deploy()
+        cause = 'The API refuses it: Internal error occurred: failed calling webhook "b.hooks.example": no endpoints.'
+        await cluster.publish("n1", Finding(reasons.POD_STATUS_REFUSED, cause, Next("Read the log"), Ref("Node", "n1")))
+        await asyncio.sleep(80)
+        (finding,) = await cluster.monitor.findings()
+        assert finding.reason == "WebhookFails"
+        assert {"deployment/web", "node/n1"} <= set(map(str, finding.affected))

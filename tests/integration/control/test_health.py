@@ -26,7 +26,7 @@ from kybern.struct import replace
 from master.auth import users
 from master.auth.service_account_tokens import BoundObject, TokenSigner, TokenSubject
 from master.controllers.network.acme import schedule
-from master.health import examination, objects
+from master.health import agents, examination, objects
 from master.health.monitor import HealthMonitor
 from master.interface import User
 from tests.integration.control.findings import TENANT, WEB, Checked, checked, job_spec, service
@@ -388,3 +388,48 @@ async def test_a_tenant_asks_why_about_their_namespace():
         await cluster.let_tenant_view()
         await asyncio.sleep(5)
         assert (await cluster.why(resources.NAMESPACES, NAMESPACE, TENANT)).state == "Fine"
+
+
+@virtual
+async def test_an_old_result_does_not_pass_for_a_check_that_was_cut_short(monkeypatch):
+    async with checked() as cluster:
+        await cluster.deploy(replicas=1)
+        for number in range(5):
+            await cluster.client.create(resources.SERVICES, service(f"s{number}", "web"), NAMESPACE)
+        await asyncio.sleep(25)
+        assert await cluster.found() == []
+        await asyncio.sleep(90)
+        # One subject for each check.
+        monkeypatch.setattr(objects, "_BUDGET_NEW", -1)
+        monkeypatch.setattr(objects, "_BUDGET_AGAIN", -1)
+        assert "NotChecked namespace/default" in await cluster.found()
+
+
+@pytest.mark.parametrize(("seconds", "reason"), [(0.0, "PortNotListened"), (0.9, "NotChecked")])
+@virtual
+async def test_the_nodes_are_asked_about_all_services_or_the_rest_is_not_checked(seconds, reason, monkeypatch):
+    async def ports(_question):
+        await asyncio.sleep(seconds)
+        return {8080: True}
+
+    monkeypatch.setattr(agents, "_MAX_QUESTIONS", 1)
+    async with checked() as cluster:
+        monkeypatch.setattr(cluster, "ports", ports)
+        for number in range(6):
+            await cluster.deploy(f"s{number}", 1)
+            document = service(f"s{number}", f"s{number}", 8080 if number < 5 else 9)
+            await cluster.client.create(resources.SERVICES, document, NAMESPACE)
+        await asyncio.sleep(60)
+        assert [finding.reason for finding in await cluster.monitor.findings()] == [reason]
+
+
+@virtual
+async def test_a_ready_node_that_takes_up_no_pods_is_not_healthy():
+    async with checked() as cluster:
+        pod = {"metadata": {"name": "p"}, "spec": {"nodeName": "n1", "containers": [{"name": "c", "image": "v1"}]}}
+        cluster.world.agents.start = 45
+        await cluster.client.create(resources.PODS, pod, NAMESPACE)
+        for seconds, reason in ((10, None), (30, "NodeSilent"), (10, None)):
+            await asyncio.sleep(seconds)
+            finding = (await cluster.why(resources.NODES, "n1")).finding
+            assert (finding and finding.reason) == reason

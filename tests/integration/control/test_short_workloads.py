@@ -1,0 +1,153 @@
+"""A workload that stays short of ready pods has one finding, whatever the cause; one that advances has none."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from kybern import reasons
+from kybern.api import resources
+from kybern.api.kinds.apps import DAEMON_SETS, STATEFUL_SETS
+from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
+from kybern.api.types import Pod
+from kybern.api.types.base import decode
+from kybern.client.events import WARNING, EventRecorder
+from kybern.findings import Finding, Next, Severity
+from node.agent.admission import Rejection
+from tests.background import background
+from tests.integration.control.findings import WEB, Checked, checked
+from tests.unit.master.cluster import NAMESPACE, deployment, image_patch
+from tests.virtual_time import virtual
+
+KINDS = [resources.DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, resources.REPLICA_SETS, REPLICATION_CONTROLLERS]
+
+
+@contextlib.asynccontextmanager
+async def with_stuck_images() -> AsyncIterator[Checked]:
+    """Pods with the image `stuck` never start, and nothing says why. The nodes reject those with `unfit`."""
+    async with checked() as cluster:
+        agents, sync = cluster.world.agents, cluster.world.agents._sync_pod
+        agents.waits["stuck"] = {"reason": "ContainerCreating"}
+
+        async def reject_unfit(pod: Pod) -> None:
+            if pod.spec.containers[0].image != "unfit" or pod.deleting:
+                await sync(pod)
+            elif not pod.finished:
+                status = Rejection("SysctlForbidden", "forbidden sysctl").status(cluster.world.clock.now())
+                await cluster.client.patch(
+                    resources.PODS, pod.name, {"status": status}, NAMESPACE, subresource="status"
+                )
+
+        agents._sync_pod = reject_unfit  # type: ignore[method-assign]
+        yield cluster
+
+
+async def create(cluster: Checked, kind: resources.Resource, image: str, replicas: int = 1, **spec: Any) -> None:
+    document = deployment("web", replicas, image, **spec)
+    if kind == DAEMON_SETS:
+        del document["spec"]["replicas"]
+    if kind == REPLICATION_CONTROLLERS:
+        document["spec"]["selector"] = {"app": "web"}
+    await cluster.client.create(kind, document, NAMESPACE)
+
+
+async def created_pods(cluster: Checked, seconds: int) -> int:
+    uids = set()
+    for _ in range(2 * seconds):
+        uids |= {pod["metadata"]["uid"] for pod in cluster.world.pods(app="web")}
+        await asyncio.sleep(0.5)
+    return len(uids)
+
+
+@pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.plural)
+@pytest.mark.parametrize(("image", "reason"), [("unfit", "SysctlForbidden"), ("stuck", "Overdue")])
+@virtual
+async def test_a_workload_without_ready_pods_has_one_lasting_finding_at_the_first_look(kind, image, reason):
+    async with with_stuck_images() as cluster:
+        await create(cluster, kind, image)
+        await asyncio.sleep(80)
+        assert [finding.severity for finding in await cluster.monitor.findings()] == [Severity.CRITICAL]
+        assert await cluster.watch(100) == {(f"{reason} {kind.kind.lower()}/web",)}
+
+
+@virtual
+async def test_an_unknown_cause_is_called_so_with_the_last_error_and_no_warning_stands_for_it():
+    async with with_stuck_images() as cluster:
+        await cluster.deploy(replicas=1, image="stuck")
+        await asyncio.sleep(5)
+        events = EventRecorder(cluster.client, "kubelet", cluster.world.clock)
+        async with background(events.run()):
+            (entry,) = cluster.world.server.cacher.of(resources.PODS).entries.values()
+            events.record(decode(entry.raw, Pod), "Odd", "the moon is wrong", type=WARNING)
+            await cluster.publish("n1", Finding(reasons.LOG_FLOOD, "Much.", Next("Less"), WEB, (), Severity.WARNING))
+            await asyncio.sleep(75)
+        assert await cluster.found() == ["Overdue deployment/web", "LogFlood deployment/web"]
+        cause = (await cluster.monitor.findings())[0].cause
+        assert "no cause is known" in cause
+        assert "the moon is wrong" in cause
+
+
+@virtual
+async def test_a_stuck_rollout_is_a_warning_while_the_old_pods_serve():
+    async with with_stuck_images() as cluster:
+        await cluster.deploy()
+        await asyncio.sleep(100)
+        await cluster.client.patch(resources.DEPLOYMENTS, "web", image_patch("stuck"), NAMESPACE)
+        assert await cluster.watch(48) == {()}
+        await asyncio.sleep(30)
+        assert [(f.key, f.severity) for f in await cluster.monitor.findings()] == [(("Overdue", WEB), Severity.WARNING)]
+
+
+@virtual
+async def test_pods_that_are_replaced_before_they_are_ready_do_not_hide_the_outage():
+    async with with_stuck_images() as cluster:
+        await cluster.deploy(replicas=1, image="stuck")
+        for _ in range(10):
+            seen = await cluster.watch(8)
+            for pod in cluster.world.pods(app="web"):
+                await cluster.client.delete(resources.PODS, pod["metadata"]["name"], NAMESPACE)
+        assert seen == {("Overdue deployment/web",)}
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec"),
+    [
+        (STATEFUL_SETS, {"minReadySeconds": 100}),
+        (resources.DEPLOYMENTS, {"strategy": {"type": "Recreate"}}),
+        (resources.DEPLOYMENTS, {}),
+        (DAEMON_SETS, {}),
+    ],
+)
+@virtual
+async def test_a_slow_rollout_that_advances_is_no_finding(kind, spec):
+    async with with_stuck_images() as cluster:
+        cluster.world.agents.start, cluster.world.agents.stop = 25, 70
+        await create(cluster, kind, "v1", 2, **spec)
+        seen = await cluster.watch(160)
+        await cluster.client.patch(kind, "web", image_patch("v2"), NAMESPACE)
+        assert seen | await cluster.watch(240) == {()}
+
+
+@virtual
+async def test_rejected_pods_of_the_past_are_no_fault_of_a_workload_that_has_its_pods():
+    async with with_stuck_images() as cluster:
+        await create(cluster, resources.REPLICA_SETS, "unfit")
+        await asyncio.sleep(30)
+        await cluster.client.patch(resources.REPLICA_SETS, "web", image_patch("v1"), NAMESPACE)
+        await asyncio.sleep(60)
+        assert await cluster.found() == []
+        assert (await cluster.why(resources.REPLICA_SETS, "web")).state == "Fine"
+
+
+@pytest.mark.parametrize(
+    "kind", [resources.DEPLOYMENTS, STATEFUL_SETS, REPLICATION_CONTROLLERS], ids=lambda kind: kind.plural
+)
+@virtual
+async def test_the_replacements_of_rejected_pods_back_off(kind):
+    async with with_stuck_images() as cluster:
+        await create(cluster, kind, "unfit")
+        assert 4 <= await created_pods(cluster, 200) <= 8

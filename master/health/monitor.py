@@ -112,7 +112,7 @@ class HealthMonitor:
         self._replicated = Digest(volumes.replicated)
         self._local = Digest(volumes.local)
         self._journals = Digest(deploys.unfinished)
-        self._webhooks = {kind: Digest(webhooks.servers) for kind in (MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS)}
+        self._webhooks = {kind: Digest(webhooks.hooks_of) for kind in (MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS)}
         self._backups = _CachedValue(self._backup_findings, clock)
         self._reading = asyncio.Lock()
         self._objects = ObjectChecks(server.cacher, server.registry, clock, self.requests)

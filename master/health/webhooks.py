@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 
 from kybern import reasons
 from kybern.api.types.base import decode
@@ -13,34 +14,49 @@ from master.explain.kinds.extensions import WebhookConfiguration
 from master.storage.entry import Entry
 
 
-def servers(entry: Entry) -> dict[str, str]:
-    """Return the server of each webhook in a configuration, by the webhook's name."""
-    return {hook.name: hook.client_config.server for hook in decode(entry.raw, WebhookConfiguration).webhooks or ()}
+@dataclass(frozen=True, slots=True)
+class Hook:
+    """What the health checks keep of a webhook."""
+
+    # The Service that it calls, or the host of its URL.
+    server: Ref
+    # Such a webhook also refuses the events and statuses in which other causes would be told.
+    matches_everything: bool
 
 
-def folded(found: Sequence[Finding], configurations: Iterable[Mapping[str, str]]) -> list[Finding]:
-    """Give one identity to the findings about webhooks with the same server, and to those that quote their failure.
+def hooks_of(entry: Entry) -> dict[str, Hook]:
+    """Return the webhooks of a configuration by name."""
+    hooks = decode(entry.raw, WebhookConfiguration).webhooks or ()
+    return {hook.name: Hook(hook.client_config.server, hook.matches_everything) for hook in hooks}
 
-    Each finding keeps its namespace, so that a tenant still sees theirs.
+
+def folded(found: Sequence[Finding], configurations: Iterable[Mapping[str, Hook]]) -> list[Finding]:
+    """Give one identity to the findings about webhooks with the same server, and to those about their effects.
+
+    A tenant's finding about a webhook keeps its namespace, so that the tenant still sees it.
     """
-    server_of = {name: server for configuration in configurations for name, server in configuration.items()}
-    failing = [(f.object, f) for f in found if f.reason == reasons.WEBHOOK_FAILS and f.object is not None]
-    # One without a namespace comes from the configuration or a master, so it lasts and names no tenant's object.
-    speakers: dict[str, tuple[str, Finding]] = {}
-    for about, finding in sorted(failing, key=lambda pair: (pair[0].namespace, pair[0].name)):
-        if about.name in server_of:
-            speakers.setdefault(server_of[about.name], (about.name, finding))
+    hooks = {name: hook for configuration in configurations for name, hook in configuration.items()}
+    # By server: the finding that stands for it. Only those of a configuration or a master have no namespace.
+    causes: dict[Ref, Finding] = {}
+    of_everything = None
+    for finding in sorted(found, key=lambda finding: str(finding.object)):
+        about = finding.object
+        if finding.reason == reasons.WEBHOOK_FAILS and about and not about.namespace and about.name in hooks:
+            cause = causes.setdefault(hooks[about.name].server, finding)
+            of_everything = cause if hooks[about.name].matches_everything else of_everything
 
     def with_its_cause(finding: Finding) -> Finding:
-        about = finding.object
-        name = about.name if about is not None and about.kind == WEBHOOK else failed_webhook(finding.cause)
-        if about is None or (speaker := speakers.get(server_of.get(name, ""))) is None:
+        if (about := finding.object) is None:
             return finding
-        if finding.reason == reasons.WEBHOOK_FAILS:
-            return replace(finding, object=Ref(WEBHOOK, speaker[0], about.namespace))
-        # A tenant's finding must not become the cluster's, nor hide one of the cluster.
-        is_own = about.namespace or speaker[1].object != Ref(WEBHOOK, speaker[0])
-        return finding if is_own else replace(speaker[1], affected=(about, *finding.affected))
+        hook = hooks.get(about.name if about.kind == WEBHOOK else failed_webhook(finding.cause))
+        cause = causes.get(hook.server if hook is not None else about)
+        if finding.reason in reasons.SYMPTOM_OF_STOPPED_CONTROLLERS:
+            cause = cause or of_everything
+        if cause is None or cause.object is None:
+            return finding
+        if about.kind == WEBHOOK:
+            return replace(finding, object=replace(cause.object, namespace=about.namespace))
+        return replace(cause, affected=(about, *finding.affected))
 
     # The first finding of an identity gives the others its wording.
-    return [*(finding for _, finding in speakers.values()), *map(with_its_cause, found)] if speakers else list(found)
+    return [*causes.values(), *map(with_its_cause, found)] if causes else list(found)

@@ -52,9 +52,10 @@ class _ClientConfig(View):
     url: str = ""
 
     @property
-    def server(self) -> str:
-        """A name that is the same for all webhooks of one server."""
-        return f"{self.service.namespace}/{self.service.name}" if self.service else urlsplit(self.url).netloc
+    def server(self) -> Ref:
+        """A reference that is the same for all webhooks of one server."""
+        service = self.service
+        return Ref("Service", service.name, service.namespace) if service else Ref("Host", urlsplit(self.url).netloc)
 
 
 class _Webhook(View):
@@ -62,6 +63,14 @@ class _Webhook(View):
     client_config: _ClientConfig = _ClientConfig()
     failure_policy: str = "Fail"
     rules: Any = None
+
+    @property
+    def matches_everything(self) -> bool:
+        """Whether a rule names all resources of the core group."""
+        return any(
+            {"*", ""} & set(rule.get("apiGroups") or ()) and {"*", "*/*"} & set(rule.get("resources") or ())
+            for rule in self.rules or ()
+        )
 
 
 class WebhookConfiguration(Object):

@@ -180,3 +180,17 @@ async def test_a_dead_server_of_several_webhooks_is_one_finding():
         (finding,) = await cluster.monitor.findings()
         assert finding.reason == "WebhookFails"
         assert {"deployment/web", "node/n1"} <= set(map(str, finding.affected))
+
+
+@pytest.mark.parametrize(("matched", "further"), [("secrets", ["Overdue deployment/web"]), ("*/*", [])])
+@virtual
+async def test_a_dead_webhook_stands_for_its_service_and_for_unknown_causes_if_it_matches_everything(matched, further):
+    async with checked() as cluster:
+        cluster.world.agents.waits["stuck"] = {"reason": "ContainerCreating"}
+        await cluster.deploy(replicas=1, image="stuck")
+        await cluster.client.create(resources.SERVICES, service("hooks", "absent"), NAMESPACE)
+        await asyncio.sleep(5)
+        target = {"service": {"namespace": NAMESPACE, "name": "hooks", "port": 8080}}
+        await register(cluster.world, VALIDATING_WEBHOOKS, hook(matched, operations=("DELETE",), clientConfig=target))
+        await asyncio.sleep(70)
+        assert sorted(await cluster.found()) == [*further, "WebhookFails webhook/a.hooks.example"]

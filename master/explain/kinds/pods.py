@@ -241,6 +241,8 @@ def _not_yet(world: ClusterState, pod: Pod, about: Ref, pod_status: str) -> Diag
         return waiting(about, f"has been pulling an image ({sentence(pulling.message, 120)}) for {lasts}")
     if pod_status == "Running":
         return waiting(about, f"has been running for {lasts} and is not ready yet")
+    if init := next((s for s in pod.status.init_container_statuses if s.state.running and not s.ready), None):
+        return waiting(about, f"has been starting for {lasts}, and waits for its init container {init.name}")
     attach = next((e for e in events if e.reason in ("FailedAttachVolume", "SuccessfulAttachVolume")), None)
     if attach is not None and attach.reason == "FailedAttachVolume":
         cause = f"A volume cannot be attached to node {pod.spec.node_name}: {sentence(attach.message)}."

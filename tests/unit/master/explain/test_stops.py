@@ -108,3 +108,9 @@ async def test_a_failed_pod_is_not_blamed_on_the_sidecar_that_was_stopped_after_
 @pytest.mark.parametrize(("restarts", "state"), [(1, "Fine"), (2, "Broken")])
 async def test_one_exit_without_an_error_is_no_fault_of_a_container_that_is_ready(restarts: int, state: str) -> None:
     assert (await restarted(ended(0, "Completed"), restarts).why("pod", "p")).state == state
+
+
+async def test_a_pod_that_waits_for_an_init_container_names_it() -> None:
+    init = {"name": "migrate", "state": {"running": {"startedAt": before(90)}}}
+    explanation = await with_pod({"phase": "Pending", "initContainerStatuses": [init]}).why("pod", "p")
+    assert "waits for its init container migrate" in explanation.summary

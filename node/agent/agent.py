@@ -48,7 +48,6 @@ from node.agent.nodestatus.claimant import Claimant, Standing
 from node.agent.nodestatus.lease import NodeLease
 from node.agent.nodestatus.registration import NodeRegistration
 from node.agent.nodestatus.status import NodeHealth, eviction_margin, resources_of
-from node.agent.nodestatus.uptake import Uptake
 from node.agent.pleg import PLEG
 from node.agent.pod.workers import PodWorkers
 from node.agent.pod_range import follow_pod_range
@@ -66,6 +65,7 @@ from node.agent.staticpods.mirror_pods import MirrorPodManager, is_mirror
 from node.agent.status.images import node_images
 from node.agent.status.manager import StatusManager
 from node.agent.storage_summary import StorageSummary
+from node.agent.uptake import Uptake
 from node.disk.owner import DiskOwner, Measure
 from node.network.interface import PodNetwork
 from node.runtime.interface import ContainerRuntimeError, Runtime, RuntimeVersion

@@ -5,10 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from kybern import reasons
-from kybern.findings import Finding, Next, Ref
-from kybern.linux import ETIMEDOUT, describe_errno
-
 # Seconds that an endpoint has to accept a connection. The kernel sends a lost SYN again after one.
 CONNECT_TIMEOUT = 2.0
 # Seconds that a node has for its answer.
@@ -54,22 +50,6 @@ class Evidence:
     def is_good(self) -> bool:
         """Whether every node has answered, and has got all of its connections."""
         return not self.silent and not self.dead_proxies and not any(attempt.error for attempt in self.attempts)
-
-
-def describe_failure(error: int) -> str:
-    """Return a few words for the number of a connection's error."""
-    return "no answer" if error == ETIMEDOUT else describe_errno(error).lower()
-
-
-def silent_proxy(error: int, node: str = "") -> Finding:
-    """Return the finding about a proxy that answers no request. The node itself gives no name."""
-    whose = f"The Ingress proxy of node {node}" if node else "The node's Ingress proxy"
-    cause = f"{whose} serves no site: a request to its address fails ({describe_failure(error)})."
-    text = "On the node, see whether HAProxy hangs or has too many connections, or a firewall drops them"
-    step = Next(text, "sudo ss -tanp")
-    return Finding(
-        reasons.INGRESS_PROXY_SILENT, cause, step.on(node) if node else step, Ref("Node", node) if node else None
-    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,9 +24,11 @@ from kybern.sites import Site
 from kybern.struct import replace
 from master.explain.cluster_state import AnyObject, ClusterState, Connections, Ports
 from master.explain.dispatch import diagnose, with_events
+from master.explain.kinds import backups
 from master.explain.kinds.finalizers import explain_blocked
 from master.explain.kinds.services import selected_workloads
 from master.explain.kinds.unprovided import not_provided
+from master.explain.kinds.volumes import claims_of
 from master.explain.owners import home
 from master.health.suspects import Suspect, is_settling
 
@@ -183,12 +185,17 @@ def _standstill(
     told = [finding for finding in verdict.findings if finding.reason != reasons.ROLLOUT_STUCK]
     if not is_stuck or not subject.suspect.is_overdue(world.now) or any(f.reason in reasons.INTENDED for f in told):
         return
+    links = (link.object for link in verdict.chain if link.object.kind == "Pod")
+    pods = [pod for about in links if (pod := world.get(PODS, Pod, about.name, about.namespace)) is not None]
+    # Somebody has asked for a restore or a move, which takes as long as its data needs.
+    if is_short and any(backups.in_progress(claim) for pod in pods for claim in claims_of(world, pod)):
+        return
     stuck = f"{where.kind} {where.name} {'stays short of ready pods' if is_short else 'makes no progress'}"
     state = "; ".join([verdict.clause, *(f"{link.object} {link.says}" for link in verdict.chain[1:][-1:])])
     if known := next((finding for finding in told if finding.severity is Severity.CRITICAL), None):
         cause, step = f"{stuck}: {state}. {known.cause}", known.next
     else:
-        cause = f"{stuck}, and no cause is known: {state}.{_last_error(world, found, verdict)}"
+        cause = f"{stuck}, and no cause is known: {state}.{_last_error(world, [found, *pods])}"
         step = Next("See its events", kubectl(subject.namespace, "describe", str(verdict.chain[-1].object)))
     severity = Severity.CRITICAL if is_short and not _has_ready_pod(world, subject, where) else Severity.WARNING
     yield Finding(reasons.OVERDUE, cause, step, where, severity=severity)
@@ -196,19 +203,15 @@ def _standstill(
 
 def _has_ready_pod(world: ClusterState, subject: Subject, where: Ref) -> bool:
     """Whether a workload that is short of pods still serves. A Deployment may do so with those of an older revision."""
-    if where.kind == "Deployment" and (
-        above := world.get(resources.DEPLOYMENTS, AnyObject, where.name, where.namespace)
-    ):
-        return bool(above.found.get("readyReplicas"))
+    if where.kind == "Deployment":
+        above = world.get(resources.DEPLOYMENTS, AnyObject, where.name, where.namespace)
+        return above is not None and bool(above.found.get("readyReplicas"))
     return subject.suspect.shortage is not None and subject.suspect.shortage.ready > 0
 
 
-def _last_error(world: ClusterState, found: Object, verdict: Diagnosis) -> str:
-    """Return a sentence with the latest warning about an object or the pods in its diagnosis, or nothing."""
-    pods = (
-        world.get(PODS, Pod, link.object.name, found.namespace) for link in verdict.chain if link.object.kind == "Pod"
-    )
-    events = (event for each in (found, *filter(None, pods)) for event in world.events(each) if event.type == "Warning")
+def _last_error(world: ClusterState, objects: Sequence[Object]) -> str:
+    """Return a sentence with the latest warning about any of the objects, or nothing."""
+    events = (event for each in objects for event in world.events(each) if event.type == "Warning")
     if (last := max(events, key=world.time_of, default=None)) is None:
         return ""
     # The events of probes and hooks quote a container's output, which not every reader of findings may see.

@@ -9,7 +9,7 @@ from ipaddress import IPv4Network
 
 from kybern import reasons
 from kybern.api.records.nodes.machines import API_SERVICE
-from kybern.connections import describe_failure, silent_proxy
+from kybern.explain.connections import describe_failure, silent_proxy
 from kybern.findings import Finding
 from node.findings import on_node
 from node.network.informers import NetworkInformers

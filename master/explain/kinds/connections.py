@@ -16,7 +16,8 @@ from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.gateways import CONTROLLER
 from kybern.api.types.ingresses import Ingress, IngressClass, is_ours
-from kybern.connections import Attempt, Evidence, describe_failure, silent_proxy
+from kybern.connections import Attempt, Evidence
+from kybern.explain.connections import describe_failure, silent_proxy
 from kybern.explain.model import Diagnosis, State, broken
 from kybern.findings import Finding, Next
 from kybern.formatting import kubectl, several

@@ -12,11 +12,13 @@ import pytest
 from kybern import reasons
 from kybern.api import resources
 from kybern.api.kinds.apps import DAEMON_SETS, STATEFUL_SETS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
 from kybern.api.types import Pod
 from kybern.api.types.base import decode
 from kybern.client.events import WARNING, EventRecorder
 from kybern.findings import Finding, Next, Severity
+from master.explain.kinds import backups
 from node.agent.admission import Rejection
 from tests.background import background
 from tests.integration.control.findings import WEB, Checked, checked
@@ -151,3 +153,18 @@ async def test_the_replacements_of_rejected_pods_back_off(kind):
     async with with_stuck_images() as cluster:
         await create(cluster, kind, "unfit")
         assert 4 <= await created_pods(cluster, 200) <= 8
+
+
+@virtual
+async def test_a_workload_whose_volume_is_being_restored_waits_on_purpose(monkeypatch):
+    monkeypatch.setattr(backups, "in_progress", lambda claim: "is being restored")
+    async with with_stuck_images() as cluster:
+        claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+        await cluster.client.create(PERSISTENT_VOLUME_CLAIMS, {"metadata": {"name": "data"}, "spec": claim}, NAMESPACE)
+        document = deployment("web", 1, "stuck")
+        document["spec"]["template"]["spec"]["volumes"] = [
+            {"name": "v", "persistentVolumeClaim": {"claimName": "data"}}
+        ]
+        await cluster.client.create(resources.DEPLOYMENTS, document, NAMESPACE)
+        await asyncio.sleep(80)
+        assert await cluster.found() == []

@@ -23,6 +23,8 @@ _BETTER_KNOWN_AS = {
     reasons.SERVICES_UNREACHABLE: (reasons.SERVICE_RULES_STALE, reasons.CLUSTER_DNS_UNREACHABLE),
     reasons.CLUSTER_DNS_UNREACHABLE: (reasons.CLUSTER_DNS_DOWN,),
 }
+# The reasons that tell why pods are missing even where they are only warnings.
+_CAUSES_AS_WARNINGS = {*reasons.MINOR, reasons.NODE_LOST, reasons.OUT_OF_MEMORY, reasons.IMAGES_RESTORING}
 
 
 class _NodeInfo(View):
@@ -139,7 +141,7 @@ def folded(
 
 def _is_cause(finding: Finding) -> bool:
     """Whether a finding can tell why its objects are stuck. Most warnings are about something that works."""
-    is_fault = finding.severity is Severity.CRITICAL or finding.reason in (*reasons.MINOR, reasons.NODE_LOST)
+    is_fault = finding.severity is Severity.CRITICAL or finding.reason in _CAUSES_AS_WARNINGS
     return is_fault and finding.reason != reasons.OVERDUE
 
 

@@ -43,11 +43,13 @@ class Evidence:
     silent: Mapping[str, str] = field(default_factory=dict)
     # Whether policies can select the proxy. Under a CNI plugin they see only its node's address.
     proxy_is_pod: bool = True
+    # By node whose proxy has not answered a request: Linux's number of the error.
+    dead_proxies: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def is_good(self) -> bool:
         """Whether every node has answered, and has got all of its connections."""
-        return not self.silent and not any(attempt.error for attempt in self.attempts)
+        return not self.silent and not self.dead_proxies and not any(attempt.error for attempt in self.attempts)
 
 
 @dataclass(frozen=True, slots=True)

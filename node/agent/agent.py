@@ -65,6 +65,7 @@ from node.agent.staticpods.mirror_pods import MirrorPodManager, is_mirror
 from node.agent.status.images import node_images
 from node.agent.status.manager import StatusManager
 from node.agent.storage_summary import StorageSummary
+from node.agent.uptake import Uptake
 from node.disk.owner import DiskOwner, Measure
 from node.network.interface import PodNetwork
 from node.runtime.interface import ContainerRuntimeError, Runtime, RuntimeVersion
@@ -181,6 +182,7 @@ class Agent:
             lambda: (config.name, self.registration.uid),
         )
         self.workers = PodWorkers(self._node, self.pods, static, replace(self._node, statuses=self._mirrors))
+        self._uptake = Uptake(self.pods, self.workers, clock)
         self._lease = NodeLease(config, client, clock, lambda: self.registration.uid, self.workers.started.is_set)
         self.metrics = AgentMetrics(self._node, self.workers)
         self._build_housekeeping(client, sources, csi, dependencies)
@@ -485,7 +487,8 @@ class Agent:
         if self._closing:
             return NodeHealth("node is shutting down")
         problem = self._runtime_health.problem
-        return NodeHealth(problem and f"container runtime: {problem}", self._gate.problem, self._disk_problem)
+        of_pods = self._uptake.problem(is_possible=bool(self.registration.uid) and not problem)
+        return NodeHealth(problem and f"container runtime: {problem}", self._gate.problem, self._disk_problem, of_pods)
 
     def _low_signals(self) -> frozenset[str]:
         return self._eviction_manager.low | ({thresholds.NODE_DISK} if self._disk_full else set())

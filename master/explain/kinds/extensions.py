@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -48,6 +49,13 @@ class _ServiceReference(View):
 
 class _ClientConfig(View):
     service: _ServiceReference | None = None
+    url: str = ""
+
+    @property
+    def server(self) -> Ref:
+        """A reference that is the same for all webhooks of one server."""
+        service = self.service
+        return Ref("Service", service.name, service.namespace) if service else Ref("Host", urlsplit(self.url).netloc)
 
 
 class _Webhook(View):
@@ -55,6 +63,14 @@ class _Webhook(View):
     client_config: _ClientConfig = _ClientConfig()
     failure_policy: str = "Fail"
     rules: Any = None
+
+    @property
+    def matches_everything(self) -> bool:
+        """Whether a rule names all resources of the core group."""
+        return any(
+            {"*", ""} & set(rule.get("apiGroups") or ()) and {"*", "*/*"} & set(rule.get("resources") or ())
+            for rule in self.rules or ()
+        )
 
 
 class WebhookConfiguration(Object):

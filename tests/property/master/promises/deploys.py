@@ -8,6 +8,7 @@ import re
 from dataclasses import dataclass
 
 from tests.property.master.promises.checker import Release, View
+from tests.property.master.promises.files import TASKS
 from tests.property.master.promises.judge import REFUSED
 from tests.property.master.promises.world import DAMAGE, SCHEMA
 
@@ -62,6 +63,9 @@ class Deploys:
 
     async def note(self, line, file, outcome, namespace, rows):
         """Record a command. `rows` are those from before it."""
+        # After a refused rename, the project goes on under its old name.
+        if namespace != self._namespace and outcome.says(REFUSED):
+            return
         verb, numbers = line.removeprefix("--profile tools ").split()[0], await self._world.deploys(namespace)
         is_same, self._namespace = namespace == self._namespace, namespace
         self._list = [each for each in self._list if is_same and each.number in numbers]
@@ -70,7 +74,10 @@ class Deploys:
         self._numbers, is_edit = numbers, verb == "up" and file != self._file and "--rollback" not in line
         self._file = file if is_edit and not outcome.says(REFUSED) else self._file
         # The same file may change sites and ports too, if somebody has changed those by hand.
-        is_certain = before.releases() != after.releases() or (is_edit and _ways_in(before) != _ways_in(after))
+        is_certain = is_edit and _ways_in(before) != _ways_in(after)
+        # A task runs again by being deleted and created, and a command may be killed between those steps.
+        gone = set(TASKS) - after.releases().keys() if outcome.was_killed else set()
+        is_certain |= {role: each for role, each in before.releases().items() if role not in gone} != after.releases()
         # A command that has failed, or has restored only the data, may leave all objects as they were.
         has_tried = (not outcome.has_succeeded and not outcome.says(REFUSED)) or outcome.says("is restored to")
         is_deploy = verb == "up" and (is_certain or has_tried or _details(before) != _details(after))

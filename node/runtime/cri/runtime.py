@@ -12,7 +12,6 @@ import logging
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -26,18 +25,16 @@ from node.runtime import cdi, confinement, crun, drop_ins, open_files, pod_cgrou
 from node.runtime.cri import config as cri_config
 from node.runtime.cri import (
     containerd_api,
-    containerd_attach,
     convert,
     crio_store,
     image_mounts,
     log_rotation,
     setup,
-    streams,
 )
-from node.runtime.cri.containerd_exec import ContainerdExecs
+from node.runtime.cri.commands import Commands
 from node.runtime.cri.events import EventSource
-from node.runtime.cri.exec_pipes import ExecPipes
 from node.runtime.cri.log_rotator import LogRotator
+from node.runtime.cri.statuses import Statuses
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, KIND_TRIAL, POD_CGROUP, shares
 from node.runtime.image_root import MountedImage
 from node.runtime.interface import (
@@ -47,7 +44,6 @@ from node.runtime.interface import (
     ContainerRuntimeError,
     ContainerState,
     ContainerUsage,
-    DeadlineError,
     ExecResult,
     Image,
     ImageExporter,
@@ -71,7 +67,7 @@ from node.runtime.oom import OomKills
 from node.runtime.pause import PAUSE_IMAGE
 from node.runtime.processes import kill_member, signal_of
 from node.runtime.references import normalize
-from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, ignore_not_found, unavailable_error
+from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, ignore_not_found
 from node.runtime.rpc.image_store import ImageStore
 from node.runtime.stats import cgroups, containers, network
 
@@ -87,12 +83,7 @@ _NETWORK_TIMEOUT = 20.0
 # The kernel's report that memory ran out may come after the exit that it caused.
 _SETTLE_TIME = timedelta(seconds=5)
 _KILLED = 137
-# A command's output that is kept (probes show a line of it).
-_MAX_EXEC_OUTPUT_BYTES = 1024 * 1024
-_CANNOT_RUN = 126
 _CRIO = "cri-o"
-# CRI-O's exit code and output for a command that it has killed. No process can exit with that code.
-_CRIO_TIMED_OUT = (-1, b"command timed out")
 
 
 class CriRuntime(Runtime, ImageExporter):
@@ -111,14 +102,11 @@ class CriRuntime(Runtime, ImageExporter):
         self._shares: dict[str, frozenset[str]] = {}
         self._pod_groups = pod_cgroups.PodGroups()
         self._crun = crun.CrunChoice(self._offers_crun, self._try_crun, self._clock)
-        self._status_cache: dict[str, pb.ContainerStatus] = {}
+        self._statuses = Statuses(self._client)
         self._image_ids: dict[str, str] = {}
         self._oom_kills = OomKills()
-        # The main process of containers that run.
-        self._pids: dict[str, int] = {}
         self._events = EventSource(self._client, self._states)
-        self._exec_pipes = ExecPipes(self._client)
-        self._execs = ContainerdExecs(self._client)
+        self._commands = Commands(self._client, self._statuses, self._is_containerd)
         self._log_rotator = LogRotator(self._client, self.containers, self._clock)
         self._rotating: asyncio.Task[None] | None = None
 
@@ -170,8 +158,8 @@ class CriRuntime(Runtime, ImageExporter):
     async def containers(self, uid: str = "") -> Sequence[Container]:
         listed = await self._list_containers(uid)
         if not uid:
-            for gone in self._status_cache.keys() - {item.id for item in listed}:
-                del self._status_cache[gone]
+            for gone in self._statuses.cache.keys() - {item.id for item in listed}:
+                del self._statuses.cache[gone]
         return [self._oom_kills.with_reason(one) for item in listed if (one := await self._container(item))]
 
     @override
@@ -285,7 +273,7 @@ class CriRuntime(Runtime, ImageExporter):
     async def start_container(self, container_id: str) -> None:
         with _with_reason("RunContainerError"):
             # The CRI shows only the labels that the agent has set, and none of the image's.
-            if limits := (await self._status(container_id)).labels.get(cri_config.PROCESS_LIMITS):
+            if limits := (await self._statuses.read(container_id)).labels.get(cri_config.PROCESS_LIMITS):
                 await containerd_api.set_limits(
                     self._client, container_id, msgspec.json.decode(limits, type=ProcessLimits)
                 )
@@ -299,7 +287,7 @@ class CriRuntime(Runtime, ImageExporter):
 
     async def _adjust_cgroups(self, container_id: str) -> None:
         if setup.cgroup_version() == 2:
-            pid = await self._pid(container_id)
+            pid = await self._statuses.pid(container_id)
             cgroups.set_oom_group(pid, container_id)
             await self._pod_groups.started(container_id, pid)
 
@@ -314,21 +302,21 @@ class CriRuntime(Runtime, ImageExporter):
 
     async def _stop_with_custom_signal(self, container_id: str, grace_seconds: float) -> bool:
         """Send the signal that the pod names, and wait; False when it names none: then the runtime sends its own."""
-        stop_signal = signal_of((await self._last_status(container_id)).labels.get(cri_config.STOP_SIGNAL, ""))
+        stop_signal = signal_of((await self._statuses.last(container_id)).labels.get(cri_config.STOP_SIGNAL, ""))
         if stop_signal is None:
             return False
-        pid = await self._pid(container_id)
+        pid = await self._statuses.pid(container_id)
         if not pid or not kill_member(pid, container_id, stop_signal):
             return False
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(grace_seconds):
-                await self._exit_code(container_id)
+                await self._statuses.exit_code(container_id)
         return True
 
     @override
     async def remove_container(self, container_id: str) -> None:
         with ignore_not_found():
-            status = await self._last_status(container_id)
+            status = await self._statuses.last(container_id)
             await self._kill_for_crio(status)
             path = Path(status.log_path)
             request = pb.RemoveContainerRequest(container_id=container_id)
@@ -338,13 +326,13 @@ class CriRuntime(Runtime, ImageExporter):
                 if not failure.gone:
                     raise
                 # After `ctr containers rm`, containerd 1.6 lists a container that it cannot find for its removal.
-                await self._status(container_id)
+                await self._statuses.read(container_id)
                 text = f"the runtime lists a container that it cannot remove; restart the runtime: {failure}"
                 raise ContainerRuntimeError(text) from failure
             # The runtime leaves its log.
             if path.is_absolute():
                 await asyncio.to_thread(log_rotation.remove, path)
-        self._status_cache.pop(container_id, None)
+        self._statuses.cache.pop(container_id, None)
         self._pod_groups.removed(container_id)
 
     async def _kill_for_crio(self, container: pb.Container | pb.ContainerStatus) -> None:
@@ -469,7 +457,7 @@ class CriRuntime(Runtime, ImageExporter):
 
     async def exec_as(self, container_id: str, command: Sequence[str], options: ProcessOptions) -> ExecResult:
         """See `DockerLike`."""
-        return await self._execs.run(container_id, command, options, partial(self._exec_pipes.closing, container_id))
+        return await self._commands.exec_as(container_id, command, options)
 
     @override
     async def export_image(self, reference: str, directory: Path) -> None:
@@ -482,71 +470,33 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
-        """The runtime kills a command that takes too long."""
-        seconds = max(1, cri_config.whole_seconds(timeout))
-        too_slow = f"the command has not ended after {timeout:g} s"
-        request = pb.ExecSyncRequest(container_id=container_id, cmd=command, timeout=seconds)
-        closes = cri_config.CLOSES_EXEC_PIPES in (await self._last_status(container_id)).labels
-        pipes = self._exec_pipes.closing(container_id) if closes else contextlib.nullcontext()
-        try:
-            # Not the call's deadline, whose code is also the runtime's answer for a command that took too long.
-            async with asyncio.timeout(seconds + REQUEST_TIMEOUT), pipes:
-                response = await self._client.call(self._client.runtime.ExecSync, request, seconds=None)
-        except TimeoutError as error:
-            raise unavailable_error(f"at {self._config.endpoint} has not answered in time") from error
-        except DeadlineError as failure:
-            raise ContainerRuntimeError(too_slow, reason="Timeout") from failure
-        except ContainerRuntimeError as failure:
-            if failure.unavailable:
-                raise
-            # If the container exists and runs, it is the command that cannot be started.
-            await self._running(container_id)
-            return ExecResult(_CANNOT_RUN, str(failure).encode())
-        if (response.exit_code, response.stderr) == _CRIO_TIMED_OUT:
-            raise ContainerRuntimeError(too_slow, reason="Timeout")
-        return ExecResult(response.exit_code, (response.stdout + response.stderr)[:_MAX_EXEC_OUTPUT_BYTES])
+        return await self._commands.exec_sync(container_id, command, timeout)
 
     @override
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
-        closes = cri_config.CLOSES_EXEC_PIPES in (await self._running(container_id)).labels
-        pipes = partial(self._exec_pipes.closing, container_id) if closes else None
-        bypasses = await self._may_cut_input(tty, stdin)
-        if bypasses and (process := await self._execs.start(container_id, command, ProcessOptions(), pipes)):
-            return process
-        request = pb.ExecRequest(
-            container_id=container_id, cmd=command, tty=tty, stdin=stdin, stdout=True, stderr=not tty
-        )
-        return await streams.connect(self._client, request, pipes=pipes)
+        return await self._commands.exec(container_id, command, tty=tty, stdin=stdin)
 
     @override
     async def attach(self, container_id: str, *, tty: bool, stdin: bool) -> ProcessStream:
-        is_once = cri_config.STDIN_ONCE in (await self._running(container_id)).labels and not tty
-        main = streams.MainProcess(partial(self._pid, container_id), partial(self._exit_code, container_id))
-        process = None
-        if await self._may_cut_input(tty, stdin):
-            process = await containerd_attach.attach(self._client, container_id, main, is_once=is_once)
-        request = pb.AttachRequest(container_id=container_id, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
-        return process or await streams.connect(self._client, request, main_process=main, half_closes=is_once)
-
-    async def _may_cut_input(self, tty: bool, stdin: bool) -> bool:
-        """Whether the input must bypass the CRI; `node.runtime.cri.containerd_exec` says why."""
-        return stdin and not tty and (self._name or (await self.version()).name) == "containerd"
+        return await self._commands.attach(container_id, tty=tty, stdin=stdin)
 
     @override
     async def logs(self, container_id: str, options: LogOptions) -> AsyncIterator[bytes]:
-        path = Path((await self._status(container_id)).log_path)
+        path = Path((await self._statuses.read(container_id)).log_path)
 
         async def ended() -> None:
             with ignore_not_found():
-                await self._exit_code(container_id)
+                await self._statuses.exit_code(container_id)
 
         async for data in reader.read(path, reader.cri, options, ended):
             yield data
 
     @override
     async def usage(self) -> Sequence[ContainerUsage]:
-        running = [(c, await self._pid(c.id)) for c in await self.containers() if c.state is ContainerState.RUNNING]
-        self._pids = {container.id: pid for container, pid in running}
+        running = [
+            (c, await self._statuses.pid(c.id)) for c in await self.containers() if c.state is ContainerState.RUNNING
+        ]
+        self._statuses.pids = {container.id: pid for container, pid in running}
         usages = await asyncio.to_thread(containers.from_kernel, running)
         if len(usages) < len(running):
             # Containers in virtual machines, for example: only the runtime knows.
@@ -560,26 +510,19 @@ class CriRuntime(Runtime, ImageExporter):
                     )
         return list(usages.values())
 
-    async def _pid(self, container_id: str) -> int:
-        """The main process of a running container; 0 when the runtime does not say."""
-        if container_id in self._pids:
-            return self._pids[container_id]
-        request = pb.ContainerStatusRequest(container_id=container_id, verbose=True)
-        inspected = pb.ContainerStatusResponse()
-        with ignore_not_found():
-            inspected = await self._client.call(self._client.runtime.ContainerStatus, request, seconds=REQUEST_TIMEOUT)
-        return int(convert.document(inspected.info, "info").get("pid") or 0)
-
     @override
     async def close(self) -> None:
         self._oom_kills.close()
         if self._rotating is not None:
             self._rotating.cancel()
             await asyncio.wait({self._rotating})
-        await self._execs.close()
+        await self._commands.close()
         await self._client.close()
 
     # What the runtime is like.
+
+    async def _is_containerd(self) -> bool:
+        return (self._name or (await self.version()).name) == "containerd"
 
     async def _read_settings(self) -> setup.CriSettings:
         response = await self._client.call(
@@ -722,16 +665,16 @@ class CriRuntime(Runtime, ImageExporter):
         return self._shares[sandbox_id]
 
     async def _container(self, listed: pb.Container) -> Container | None:
-        status = self._status_cache.get(listed.id)
+        status = self._statuses.cache.get(listed.id)
         if status is None or status.state != listed.state:
             try:
-                status = await self._status(listed.id)
+                status = await self._statuses.read(listed.id)
             except ContainerRuntimeError as failure:
                 if failure.gone:
                     return None
                 raise
             if self._settled(status):
-                self._status_cache[listed.id] = status
+                self._statuses.cache[listed.id] = status
         return convert.container(status, listed.pod_sandbox_id, await self._image_id(status))
 
     def _settled(self, status: pb.ContainerStatus) -> bool:
@@ -740,28 +683,6 @@ class CriRuntime(Runtime, ImageExporter):
             return status.state == pb.CONTAINER_RUNNING
         finished = convert.timestamp(status.finished_at)
         return status.exit_code != _KILLED or finished is None or self._clock.now() - finished > _SETTLE_TIME
-
-    async def _status(self, container_id: str) -> pb.ContainerStatus:
-        request = pb.ContainerStatusRequest(container_id=container_id)
-        return (await self._client.call(self._client.runtime.ContainerStatus, request, seconds=REQUEST_TIMEOUT)).status
-
-    async def _last_status(self, container_id: str) -> pb.ContainerStatus:
-        """The status from the cache if possible, for what never changes, such as labels."""
-        return self._status_cache.get(container_id) or await self._status(container_id)
-
-    async def _running(self, container_id: str) -> pb.ContainerStatus:
-        """The status of a container that runs."""
-        inspected = await self._status(container_id)
-        if inspected.state != pb.CONTAINER_RUNNING:
-            raise ContainerRuntimeError("the container is not running", reason="NotRunning")
-        return inspected
-
-    async def _exit_code(self, container_id: str) -> int:
-        delay = 0.01
-        while (status := await self._status(container_id)).state == pb.CONTAINER_RUNNING:
-            await asyncio.sleep(delay)
-            delay = min(2 * delay, 0.5)
-        return status.exit_code
 
     async def _image(self, reference: str) -> pb.Image | None:
         response = await self._image_status(reference, verbose=False)

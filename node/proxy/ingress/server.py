@@ -28,7 +28,7 @@ from kybern.client import kinds
 from kybern.client.events import EventRecorder
 from kybern.client.informer import Informer, Informers
 from kybern.client.interface import Client
-from kybern.clock import Clock
+from kybern.clock import Clock, until_tick
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
 from kybern.findings import Finding
@@ -36,6 +36,7 @@ from kybern.formatting import sentence
 from kybern.key import Key
 from kybern.problems import problems
 from node.findings import see_log
+from node.kept_files import RESTORE_INTERVAL
 from node.network.informers import NetworkInformers
 from node.network.ipam import Address
 from node.network.linux.commands import RoutingError
@@ -49,7 +50,7 @@ from node.proxy.ingress.config.acme import stands_in
 from node.proxy.ingress.config.compiler import Files, compile_ingresses
 from node.proxy.ingress.config.gateways import route_source
 from node.proxy.ingress.config.ownership import Reservations, Source
-from node.proxy.ingress.haproxy import ipv6
+from node.proxy.ingress.haproxy import ipv6, watchdog
 from node.proxy.ingress.haproxy.config_check import bisect_rejected, validate
 from node.proxy.ingress.haproxy.files import ConfigDirectory
 from node.proxy.ingress.haproxy.loader import Loader
@@ -60,7 +61,8 @@ log = logging.getLogger(__name__)
 
 # Changes that come together are taken together.
 BATCH = 0.2
-_CHECK_INTERVAL = 2.0
+# Seconds after which changed endpoints are in the configuration on disk too.
+_SAVE_INTERVAL = 10.0
 _STALE_AFTER = 20.0
 _STALE_TTL = 60.0
 
@@ -215,9 +217,15 @@ class IngressServer:
             tasks.create_task(self._loader.follow_endpoints(self._wake.set), name="ingress endpoints")
             tasks.create_task(self._events.run(), name="ingress events")
             tasks.create_task(self._follow_settings(self._live.current), name="ingress settings")
+            tasks.create_task(watchdog.watch(self._haproxy, self._clock, self._reload), name="ingress watchdog")
             # Masters of a version without Gateways or ACME refuse to tell; Ingresses are served all the same.
             await wait_for_sync(self._tables)
             await self._serve(TlsSecrets(self._client, self._folder, tasks, self._wake.set))
+
+    def _reload(self) -> None:
+        log.warning("HAProxy has lost its socket or its pid file, so it is reloaded")
+        self._loader.stale = True
+        self._wake.set()
 
     async def _follow_settings(self, seen: Cluster) -> None:
         while True:
@@ -246,15 +254,29 @@ class IngressServer:
                 continue
             problems().resolve(reasons.INGRESS_STALE)
             backoff = Backoff(base=0.5, cap=5.0)
-            while self._haproxy.running() and not self._wake.is_set() and self._clock.monotonic() < due:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(_CHECK_INTERVAL):
-                        await self._wake.wait()
-                with contextlib.suppress(OSError):
-                    await self._loader.save_endpoints()
+            with self._haproxy.notifying_of_end(self._wake.set):
+                await self._keep_files(due)
             await asyncio.sleep(BATCH)
 
+    async def _keep_files(self, until: float) -> None:
+        """Keep HAProxy's files up to date until that time, or until there is other work."""
+        restore_at = self._clock.monotonic() + RESTORE_INTERVAL - _SAVE_INTERVAL / 2
+        while self._haproxy.running() and not self._wake.is_set() and self._clock.monotonic() < until:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(until_tick(_SAVE_INTERVAL)):
+                    await self._wake.wait()
+            with contextlib.suppress(OSError):
+                await self._loader.save_endpoints()
+            if self._clock.monotonic() >= restore_at:
+                restore_at += RESTORE_INTERVAL
+                try:
+                    await asyncio.to_thread(self._folder.restore)
+                except OSError:
+                    # The update meets the same error, and reports it.
+                    return
+
     async def _update(self, secrets: TlsSecrets) -> None:
+        await asyncio.to_thread(self._folder.restore)
         if self._loaded is not None and not self._haproxy.running():
             await self._loader.save_endpoints()
             await self._loading(self._loader.load())

@@ -8,6 +8,7 @@ import os
 import signal
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -23,6 +24,7 @@ from tests.waiting import eventually_async
 
 ON = {ACCESS_LOG: "true"}
 MOVED = {f"{NGINX}permanent-redirect": "http://new.test/"}
+WRITE_TIMEOUT = "node.proxy.ingress.haproxy.log_pump._WRITE_TIMEOUT"
 GAP = " ".join(log_copier.GAP.decode().split()[:4])
 
 
@@ -138,6 +140,7 @@ async def until_logged(proxy: Proxy, path: str) -> list[str]:
     return await eventually_async(lines, "the log goes on")
 
 
+@patch(WRITE_TIMEOUT, 3600.0)
 @on_the_agents_loop
 async def test_a_copier_that_stalls_delays_no_request(proxy: Proxy) -> None:
     proxy.ingress("a/shop", "shop.test/", annotations=ON | MOVED)
@@ -186,3 +189,16 @@ async def test_a_route_has_a_log_if_it_asks_for_one(proxy: Proxy) -> None:
         assert lines == ["127.0.0.1 GET logged.test/page 200"]
         assert len(list((proxy.folder / log_files.FOLDER).iterdir())) == 1
         await proxy.event("wrong", "InvalidAnnotation")
+
+
+@patch(WRITE_TIMEOUT, 2.0, create=True)
+@on_the_agents_loop
+async def test_a_copier_that_was_stopped_goes_on(proxy: Proxy) -> None:
+    proxy.ingress("a/shop", "shop.test/", annotations=ON)
+    async with proxy.agent():
+        await proxy.settle()
+        await proxy.get("shop.test/first")
+        await logged(proxy, "a/shop", 1)
+        os.kill(copier_of(proxy), signal.SIGSTOP)
+        await proxy.get("shop.test/second")
+        assert (await logged(proxy, "a/shop", 2))[1:] == ["127.0.0.1 GET shop.test/second 200"]

@@ -180,6 +180,9 @@ class RequestCounters:
         except _FAILURES as error:
             log.info("HAProxy's worker %s does not answer, so its last requests are not counted: %r", pid, error)
             self._lost = pid, worker.counted
+            if isinstance(error, TimeoutError) and worker.socket != self._socket:
+                # It may hang since before the reload. Then it still listens, and gets a share of the connections.
+                await asyncio.to_thread(self._haproxy.kill_if_idle, int(pid))
         if worker.log is not None and not worker.log.is_closing():
             # A newline should end the stream too, but HAProxy 2.6 then keeps it, and the worker, for good.
             with contextlib.suppress(OSError):

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from kybern import atomic_file, pki
 from kybern.key import Key
+from node.kept_files import KeptFiles
 from node.proxy.ingress.config.certificates import file_prefix
 from node.proxy.ingress.config.compiler import CONFIG, JAIL, Files
 
@@ -38,16 +39,25 @@ class ConfigDirectory:
         self.path = path.absolute()
         # A list of certificates has no way to quote a space. HAProxy runs in this directory, so /proc leads here too.
         self.path_in_config = str(self.path) if _PLAIN_PATH.fullmatch(str(self.path)) else "/proc/self/cwd"
+        self._files = KeptFiles()
 
     def prepare(self, now: datetime) -> None:
         """Make the directory, the workers' root, and the certificate for hosts without one."""
+        self._make_directories()
+        pair = pki.new_ca("Kybern Ingress: no certificate for this host", now)
+        self._files.write(self.path / DEFAULT_CERTIFICATE, pair.cert_pem + pair.key_pem)
+
+    def restore(self) -> None:
+        """Write again what something else has changed or removed. HAProxy reads it only when it starts or reloads."""
+        self._make_directories()
+        self._files.restore()
+
+    def _make_directories(self) -> None:
         atomic_file.make_directories(self.path, mode=0o700)
         atomic_file.make_directories(self.path / JAIL, mode=0o555)
         # A peer has one path, which HAProxy binds outside the jail and connects to inside. Only root's has a jail.
         with suppress(FileExistsError, PermissionError):
             (self.path / JAIL / JAIL).symlink_to(".")
-        pair = pki.new_ca("Kybern Ingress: no certificate for this host", now)
-        atomic_file.write(self.path / DEFAULT_CERTIFICATE, pair.cert_pem + pair.key_pem)
 
     def stage(self, files: Files) -> Staged:
         """Write all files but the configuration itself."""
@@ -58,8 +68,7 @@ class ConfigDirectory:
         }
         contents = {**files.certificates, **{stored: files.texts[name] for name, stored in names.items()}}
         for name, text in contents.items():
-            if not (self.path / name).exists():
-                atomic_file.write(self.path / name, text.encode())
+            self._files.write(self.path / name, text.encode())
         mention = re.compile(rf"{re.escape(self.path_in_config)}/([a-z0-9]+\.(?:map|list|lua|html))")
         # A user's regular expression or rewrite may look like one of these paths.
         text = mention.sub(lambda match: f"{self.path_in_config}/{names.get(match[1], match[1])}", files.texts[CONFIG])
@@ -89,14 +98,18 @@ class ConfigDirectory:
 
     def commit(self, text: str) -> None:
         """Make a configuration the one that HAProxy loads."""
-        atomic_file.write(self.path / CONFIG, text.encode())
+        self._files.write(self.path / CONFIG, text.encode())
 
     def prune(self, staged: Staged) -> None:
         """Remove the files of all other configurations."""
         keep = staged.names | {DEFAULT_CERTIFICATE}
-        for path in self.path.iterdir():
-            if path.suffix in (".pem", ".map", ".list", ".lua", ".html", ".new") and path.name not in keep:
-                path.unlink(missing_ok=True)
+
+        def is_obsolete(path: Path) -> bool:
+            return path.suffix in (".pem", ".map", ".list", ".lua", ".html", ".new") and path.name not in keep
+
+        self._files.forget(is_obsolete)
+        for path in filter(is_obsolete, self.path.iterdir()):
+            path.unlink(missing_ok=True)
 
     def served_certificates(self, secrets: Collection[Key]) -> dict[Key, str]:
         """The certificates that the last good configuration has from these Secrets."""
@@ -109,12 +122,11 @@ class ConfigDirectory:
 
     def save_table(self, name: str, text: str) -> None:
         """Keep a table for a start without it."""
-        if text != self.saved_table(name):
-            atomic_file.write(self.path / f"{name}.json", text.encode())
+        self._files.write(self.path / f"{name}.json", text.encode())
 
     @staticmethod
     def _read(path: Path) -> str:
         try:
-            return path.read_text()
+            return path.read_text(errors="replace")
         except FileNotFoundError:
             return ""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import signal
 import sys
 from pathlib import Path
 from typing import cast
@@ -23,6 +24,8 @@ _PAUSE = 0.5
 # Seconds for which HAProxy keeps a silent connection; about the most that it takes.
 _IDLE_TIMEOUT = 2_000_000
 _EXIT_TIMEOUT = 1.0
+# Seconds after which a copier that takes no more lines is replaced.
+_WRITE_TIMEOUT = 30.0
 
 
 class LogPump:
@@ -34,6 +37,7 @@ class LogPump:
         self._new: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Queue()
         self._connections: set[asyncio.StreamWriter] = set()
         self._copier: asyncio.subprocess.Process | None = None
+        self._nudge: asyncio.TimerHandle | None = None
         self._writing = asyncio.Lock()
         # Whether lines may have been lost that the copier has not been told of.
         self._has_lost = False
@@ -93,12 +97,21 @@ class LogPump:
                 assert self._copier.stdin is not None  # noqa: S101 - it is a pipe
                 send(self._copier.stdin, log_copier.DROPPED + lines if self._has_lost else lines)
                 self._has_lost = False
-                await self._copier.stdin.drain()
+                self._nudge = self._nudge or asyncio.get_running_loop().call_later(_WRITE_TIMEOUT / 2, self._continue)
+                async with asyncio.timeout(_WRITE_TIMEOUT):
+                    await self._copier.stdin.drain()
             except OSError as error:
                 log.warning("lines of the access log are lost: %r", error)
                 self._has_lost = True
                 await self._end_copier()
                 await asyncio.sleep(_EXIT_TIMEOUT)
+
+    def _continue(self) -> None:
+        """A copier that was stopped would otherwise be noticed only once its pipe is full."""
+        self._nudge = None
+        if self._copier is not None and self._copier.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                self._copier.send_signal(signal.SIGCONT)
 
     async def _end_copier(self) -> None:
         if (copier := self._copier) is None or copier.stdin is None:

@@ -11,10 +11,11 @@ import re
 import secrets
 import signal
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from kybern import linux
+from node import processes
 from node.network.linux.commands import RoutingError, run_tool
 from node.network.policies.proxy_identity import PROXY_GROUP
 
@@ -26,6 +27,7 @@ _POLL_INTERVAL = 0.05
 # In steps: how often a signal is repeated, and when to give up.
 _RESIGNAL_POLLS = 20
 _TIMEOUT_POLLS = 1200
+_END_POLLS = 200
 _NOBODY = 65534
 # A line of the runtime API must fit into a buffer.
 _COMMANDS_PER_LINE = 100
@@ -81,10 +83,47 @@ class Haproxy:
         # The file name of the runtime API of the configuration that was last loaded.
         self.socket = ""
         self._config = str(self._folder / "haproxy.cfg")
+        self._daemon = processes.Daemon(PROGRAM, self._config)
+        self._is_loading = False
 
     def running(self) -> bool:
         """Whether it runs."""
         return self._pid(_MARK) is not None
+
+    @contextlib.contextmanager
+    def notifying_of_end(self, notify: Callable[[], None]) -> Iterator[None]:
+        """Call `notify` if the main process ends during the block. Without pidfds, the caller has only `running`."""
+        with contextlib.ExitStack() as stack:
+            if hasattr(os, "pidfd_open") and (pid := self._pid()) is not None:
+                with contextlib.suppress(OSError):
+                    stack.callback(os.close, descriptor := os.pidfd_open(pid))
+                    loop = asyncio.get_running_loop()
+                    loop.add_reader(descriptor, notify)
+                    stack.callback(loop.remove_reader, descriptor)
+            yield
+
+    def is_serving(self) -> bool:
+        """Whether it runs, and is not in the middle of a start or a reload."""
+        return not self._is_loading and self.running()
+
+    def activity(self) -> tuple[int, bool]:
+        """The CPU time of its processes in ticks, and whether one of them wants a processor now. This blocks."""
+        pids = self._daemon.pids()
+        return sum(process.ticks for process in filter(None, map(processes.read, pids))), processes.is_runnable(pids)
+
+    async def ping(self, timeout: float) -> None:
+        """Wait for any answer of the worker that was started last.
+
+        Raises:
+            OSError: TimeoutError without an answer, and FileNotFoundError if the next agent could not find HAProxy.
+        """
+        async with asyncio.timeout(timeout):
+            try:
+                await self._ask("show version")
+            except BlockingIOError:
+                # Earlier questions fill the socket's backlog.
+                await asyncio.Event().wait()
+        (self._folder / "haproxy.pid").stat()
 
     async def load(self) -> None:
         """Start or reload it, and wait until it has read its files.
@@ -93,16 +132,24 @@ class Haproxy:
             RoutingError: when it refuses them, or its ports are taken.
         """
         # A socket with a new name is part of each configuration: its file shows that HAProxy has read this version.
-        for old in self._folder.glob("*.sock"):
-            old.unlink()
         mark = self._folder / f"{secrets.token_hex(8)}.sock"
+        self._is_loading = True
+        try:
+            await self._load(mark)
+        finally:
+            self._is_loading = False
+        # Until now the old socket was the way to tell a worker that hangs from a reload that fails.
         self.socket = mark.name
+        for old in set(self._folder.glob("*.sock")) - {mark}:
+            old.unlink(missing_ok=True)
+
+    async def _load(self, mark: Path) -> None:
         # The connections that count requests are silent between two readings.
         text = f"global\n  stats socket unix@{mark.name} mode 600 level admin\n  stats timeout 5m\n"
         (self._folder / "loaded.new").write_text(text)
         (self._folder / "loaded.new").replace(self._folder / _MARK)
-        if self.running():
-            await self._signal(signal.SIGUSR2, mark.exists)
+        if self.running() and self._is_in_folder():
+            await self._reload(mark)
             return
         await self.stop()
         # Inside the folder, whose path may be too long for a socket.
@@ -137,7 +184,9 @@ class Haproxy:
 
     def adopt(self) -> None:
         """Find the socket of the HAProxy that an earlier agent has left running. This blocks."""
-        self.socket = next((path.name for path in self._folder.glob("*.sock")), "")
+        # There are two if that agent has ended during a reload.
+        newest = max(self._folder.glob("*.sock"), key=lambda path: path.stat().st_mtime_ns, default=None)
+        self.socket = "" if newest is None else newest.name
 
     async def connect(
         self, name: str, *, limit: int = _MAX_ANSWER_BYTES
@@ -160,23 +209,56 @@ class Haproxy:
             return (await reader.read()).decode(errors="replace")
 
     async def stop(self) -> None:
-        """End it, if it runs.
+        """End it, if it runs, and any worker that has outlived its main process.
 
         Raises:
             RoutingError: when it does not end.
         """
-        await self._signal(signal.SIGTERM, lambda: self._pid() is None)
-
-    async def _signal(self, number: signal.Signals, done: Callable[[], bool]) -> None:
-        """HAProxy ignores signals while it finishes a reload, so they are repeated."""
-        for step in range(_TIMEOUT_POLLS):
-            if done():
-                return
-            if step % _RESIGNAL_POLLS == 0 and (pid := self._pid()) is not None:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, number)
+        for step in range(_END_POLLS):
+            if self._pid() is None:
+                break
+            self._repeat(signal.SIGTERM, step)
             await asyncio.sleep(_POLL_INTERVAL)
-        raise RoutingError(f"haproxy has not obeyed {number.name} within {_TIMEOUT_POLLS * _POLL_INTERVAL:.0f} s")
+        await self.kill()
+
+    async def kill(self) -> None:
+        """End all its processes at once.
+
+        Raises:
+            RoutingError: when they do not end.
+        """
+        if not await asyncio.to_thread(self._daemon.kill):
+            raise RoutingError("haproxy does not end, even with SIGKILL")
+
+    def kill_if_idle(self, worker: int) -> None:
+        """End a worker that does not answer, unless it only lacks a processor. This blocks."""
+        if not processes.is_runnable([worker]):
+            self._daemon.kill(only=worker)
+
+    async def _reload(self, mark: Path) -> None:
+        for step in range(_TIMEOUT_POLLS):
+            if mark.exists():  # noqa: ASYNC240 - the folder's entries are cached
+                return
+            if step % _RESIGNAL_POLLS == 0 and not self.running() and not await asyncio.to_thread(self._daemon.pids):
+                raise RoutingError("haproxy has ended during a reload")
+            self._repeat(signal.SIGUSR2, step)
+            await asyncio.sleep(_POLL_INTERVAL)
+        raise RoutingError(f"haproxy has not obeyed SIGUSR2 within {_TIMEOUT_POLLS * _POLL_INTERVAL:.0f} s")
+
+    def _repeat(self, number: signal.Signals, step: int) -> None:
+        """HAProxy ignores signals while it finishes a reload, so they are repeated."""
+        if step % _RESIGNAL_POLLS == 0 and (pid := self._pid()) is not None:
+            with contextlib.suppress(ProcessLookupError):
+                # Nobody notices a main process that was stopped until it has to obey.
+                os.kill(pid, signal.SIGCONT)
+                os.kill(pid, number)
+
+    def _is_in_folder(self) -> bool:
+        """Whether the main process can reload: it could not once its folder has been removed and made again."""
+        try:
+            return Path(f"/proc/{self._number}/cwd").samefile(self._folder)
+        except OSError:
+            return False
 
     def _pid(self, *arguments: str) -> int | None:
         """The process in the pid file, if it has our configuration and these arguments: numbers are reused."""

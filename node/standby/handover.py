@@ -18,8 +18,10 @@ from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
 from kybern import linux
+from node.kept_files import stamp
 from node.network.linux import fd_store
 from node.network.linux.fd_store import FdStore, ready
+from node.processes import read as read_process
 
 log = logging.getLogger(__name__)
 
@@ -33,6 +35,8 @@ _ANSWER_TIMEOUT = 20.0
 _WAKE_TIMEOUT = 10.0
 _POLL_INTERVAL = 0.05
 _KILL_POLLS = 100
+# Seconds between two looks at a keeper that waits.
+CHECK_INTERVAL = 30.0
 
 
 class Handover:
@@ -78,7 +82,7 @@ class Handover:
         """
         while not self._leaving.is_set():
             self._lifeline = self._lifeline or self._start()
-            await ready(self._lifeline.fileno())
+            await self._watch(self._lifeline)
             if self._leaving.is_set():
                 self._answered.set()
                 return
@@ -87,6 +91,18 @@ class Handover:
             self._lifeline = None
             await asyncio.to_thread(self._keeper.wait)
             await asyncio.sleep(1)
+
+    async def _watch(self, lifeline: socket.socket) -> None:
+        """Wait for the keeper's answer or its end. One that could not stand in is ended."""
+        door = stamp(self._data_dir / SOCKET)
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_INTERVAL):
+                    return await ready(lifeline.fileno())
+            keeper = read_process(self._keeper.pid)
+            is_stopped = keeper is not None and keeper.state in "Tt"
+            if not self._leaving.is_set() and (is_stopped or stamp(self._data_dir / SOCKET) != door):
+                self._keeper.kill()
 
     async def wake(self) -> bool:
         """Start the stand-in, and wait until it could serve at once. Returns whether there is a keeper."""

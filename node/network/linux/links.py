@@ -102,6 +102,7 @@ class Port:
     # The pod's end: this host's id for its network namespace, and its index there.
     peer_namespace: int | None = None
     peer_index: int = 0
+    is_up: bool = True
 
 
 @dataclass(frozen=True)
@@ -231,8 +232,8 @@ class Links:
         )
 
     def _adopt(self, bridge: int) -> None:
-        """Put pods' interfaces back that lost their bridge."""
-        lost = [port.name for port in self.ports() if port.master != bridge]
+        """Put pods' interfaces back that lost their bridge, or were set down."""
+        lost = [port.name for port in self.ports() if port.master != bridge or not port.is_up]
         self._netlink.run(*(self._change(name, [("IFLA_MASTER", bridge)]) for name in lost))
         self._netlink.run(*(self._change(name, [_HAIRPIN]) for name in lost))
 
@@ -314,9 +315,8 @@ class Links:
             link = link_state(data)
             if link.name.startswith(PORT_PREFIX):
                 sandbox, address = parse_alias(link.alias) or ("", None)
-                ports.append(
-                    Port(link.name, sandbox, address, link.master, link.mtu, link.peer_namespace, link.peer_index)
-                )
+                peer, is_up = (link.peer_namespace, link.peer_index), bool(link.flags & _UP["flags"])
+                ports.append(Port(link.name, sandbox, address, link.master, link.mtu, *peer, is_up))
         return ports
 
     def _address_pod(self, address: IPv4Address, gateway: IPv4Address, namespace: int) -> None:

@@ -21,6 +21,8 @@ from typing_extensions import override
 from node.network.linux.commands import RoutingError, offload, run_tool
 
 Rules = tuple[str, ...]
+# The kind and the name of a table, a chain or a map.
+_Part = tuple[str, str]
 
 # The chain that holds the fingerprint; nothing jumps there.
 _FINGERPRINT = "fingerprint"
@@ -172,6 +174,9 @@ class Table:
         # The sum of the shares' sizes, and of those that were put or removed since the last write.
         self._size = 0
         self._pending = 0
+        # How the kernel has listed each part since this last wrote it. nft does not print rules as they were written,
+        # so only an earlier listing shows that something else has replaced a rule, a policy or a value of a map.
+        self._listed: dict[_Part, int] = {}
 
     def put(self, owner: str, fragment: RulesetFragment) -> None:
         """Replace an owner's share; `NOTHING` removes it. The declaration of a set cannot change: name it by that."""
@@ -241,12 +246,23 @@ class Table:
         self._in_sync = False
         await offload(self._pending, self._changes)
         present = await self._command.read(self._family, self._name)
-        if await offload(max(self._size, len(present)), lambda: _summary_of(present) == self._desired_summary()):
+        if await offload(max(self._size, len(present)), self._is_intact, present):
             self._in_sync = True
             return 0
         lines = await offload(self._size, self._replace_commands)
+        self._listed = {}
         await self._write(lines)
+        present = await self._command.read(self._family, self._name)
+        self._listed = await offload(max(self._size, len(present)), _digests_of, present)
         return len(lines)
+
+    def _is_intact(self, present: Collection[Mapping[str, Any]]) -> bool:
+        digests = _digests_of(present)
+        if any(self._listed.get(part, digest) != digest for part, digest in digests.items()):
+            return False
+        if is_same := _summary_of(present) == self._desired_summary():
+            self._listed = digests
+        return is_same
 
     async def read_sets(self) -> Mapping[str, frozenset[str]]:
         """The keys in each set of the kernel's table, which an earlier process may have written.
@@ -333,6 +349,8 @@ class Table:
             *((name, was, self._chains.get(name)) for name, was in before.chains.items()),
             *((key, was, _value(self._elements.get(key, {}))) for key, was in before.elements.items()),
         ]
+        for part in (*(("chain", name) for name in before.chains), *(("map", name) for name, _ in before.elements)):
+            self._listed.pop(part, None)
         self._fingerprint += sum(_hash(name, now) - _hash(name, was) for name, was, now in changed)
         self._fingerprint &= _MASK
         return self._lines(before)
@@ -411,6 +429,25 @@ def _summary_of(objects: Collection[Mapping[str, Any]]) -> _Summary:
             sets[body["name"]] = frozenset(_key(e[0] if kind == "map" else e) for e in elements)
     chains.pop(_FINGERPRINT, None)
     return _Summary(fingerprint, chains, sets)
+
+
+def _digests_of(objects: Collection[Mapping[str, Any]]) -> dict[_Part, int]:
+    """A hash of what `_summary_of` leaves out: the table's flags, each chain's policy and rules, each map's values."""
+    digests: dict[_Part, int] = defaultdict(int)
+    for entry in objects:
+        [(kind, body)] = entry.items()
+        if kind == "rule":
+            part = "chain", body["chain"]
+            digests[part] = hash((digests[part], repr(body.get("expr"))))
+        elif kind in ("table", "chain"):
+            part = kind, body["name"]
+            digests[part] = hash(
+                (digests[part], repr([body.get(name) for name in ("flags", "hook", "prio", "policy")]))
+            )
+        elif kind == "map" and "timeout" not in body.get("flags", ()):
+            digests[kind, body["name"]] = hash(frozenset(map(repr, body.get("elem", ()))))
+    digests.pop(("chain", _FINGERPRINT), None)
+    return dict(digests)
 
 
 def _key(element: Any) -> str:

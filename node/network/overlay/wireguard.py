@@ -26,6 +26,7 @@ from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
 from kybern import command
 from kybern.config.rules.dualstack import Ipv6Ranges
+from node import processes
 from node.network.ipam import gateway_of, parse_address
 from node.network.linux import sysctl
 from node.network.linux.netlink import EXCLUSIVE, REPLACE, Netlink, NetlinkError, Request, message
@@ -38,6 +39,7 @@ WIREGUARD = "kyb-wg"
 OVERHEAD = 20 + 8 + 16 + 16
 
 _UP = {"flags": 1, "change": 1}
+_DAEMON = processes.Daemon("wireguard-go", WIREGUARD)
 _TIMEOUT = 10.0
 # Seconds. Many NATs forget a silent UDP flow after 30.
 _KEEPALIVE_INTERVAL = 20
@@ -125,6 +127,19 @@ class Wireguard:
         """
         if shutil.which("wg") is None:
             raise OSError(errno.ENOENT, "WireGuard needs wg: install wireguard-tools")
+        try:
+            return self._connect(pods, remotes, mtu)
+        except command.CommandError as error:
+            # Only wireguard-go can fail to answer. If it merely lacks a processor, a new one would too.
+            pids = _DAEMON.pids() if error.errno == errno.ETIMEDOUT else []
+            if not pids or processes.is_runnable(pids):
+                raise
+        log.warning("wireguard-go does not answer, so it is replaced")
+        if not _DAEMON.kill():
+            raise OSError(errno.ETIMEDOUT, "wireguard-go does not answer, and does not end")
+        return self._connect(pods, remotes, mtu)
+
+    def _connect(self, pods: IPv4Network, remotes: Collection[Remote], mtu: int) -> int:
         if not self._exists():
             self._require_free_port()
             self._make()

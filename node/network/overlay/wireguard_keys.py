@@ -15,6 +15,8 @@ from kybern import atomic_file
 
 ANNOTATION = "kybern.io/wireguard-public-key"
 _LENGTH = 32
+# The private key that this process has last read from each file.
+_last_read: dict[Path, str] = {}
 
 
 @dataclass(frozen=True)
@@ -29,7 +31,7 @@ class KeyPair:
 
 
 def load_or_generate(path: Path) -> KeyPair:
-    """The key in the file; a new one when there is no file.
+    """The key in the file; a new one when there is no file. A file that was damaged since the last call is restored.
 
     Raises:
         OSError: when the file cannot be read or written, or has no key in it.
@@ -42,7 +44,10 @@ def load_or_generate(path: Path) -> KeyPair:
     except UnicodeDecodeError:
         text = ""
     if not is_key(text):
-        raise OSError(errno.EINVAL, f"{path} is not a WireGuard key; remove it to have a new one generated")
+        if not (text := _last_read.get(path, "")):
+            raise OSError(errno.EINVAL, f"{path} is not a WireGuard key; remove it to have a new one generated")
+        atomic_file.write(path, f"{text}\n".encode())
+    _last_read[path] = text
     private = X25519PrivateKey.from_private_bytes(base64.b64decode(text))
     return KeyPair(text, base64.b64encode(private.public_key().public_bytes_raw()).decode())
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
+import signal
 import socket
 import subprocess
 import sys
@@ -16,10 +17,11 @@ from pathlib import Path
 import dnslib
 import pytest
 
+from kybern.tasks import stop
 from node.network.linux.fd_store import FdStore
 from node.standby import handover
 from tests.ports import free_port
-from tests.waiting import eventually
+from tests.waiting import eventually, eventually_async
 
 DNS_PORT = 10053
 
@@ -110,3 +112,29 @@ def test_names_and_connections_outlast_a_kill_and_a_stop(machine: Machine) -> No
     eventually(lambda: not handover.processes(machine.folder), "the stand-in ends")
     with pytest.raises(ConnectionRefusedError):
         machine.connect()
+
+
+@pytest.mark.parametrize("fault", ["stopped", "without its socket"])
+async def test_a_keeper_that_could_not_stand_in_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    monkeypatch.setattr(handover, "CHECK_INTERVAL", 0.1, raising=False)
+    store = FdStore()
+    agent = handover.Handover(tmp_path, store)
+    keeping = asyncio.create_task(agent.keep())
+    try:
+        await eventually_async(lambda: bool(handover.processes(tmp_path)), "a keeper waits")
+        (first,) = handover.processes(tmp_path)
+        if fault == "stopped":
+            os.kill(first, signal.SIGSTOP)
+        else:
+            (tmp_path / handover.SOCKET).unlink()
+        await eventually_async(lambda: handover.processes(tmp_path) not in ([], [first]), "another keeper waits")
+        assert (tmp_path / handover.SOCKET).is_socket()
+    finally:
+        await stop(keeping)
+        await handover.dismiss(tmp_path)
+        agent._keeper.wait()
+        if agent._lifeline is not None:
+            agent._lifeline.close()
+        store.close()

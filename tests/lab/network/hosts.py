@@ -146,6 +146,7 @@ class Node:
         self.ns = namespace
         self.name = name
         self.address = address
+        self.folder = folder / name
         # The module that runs the stack.
         self.driver = "tests.lab.network.driver"
         self._socket_path = str(folder / f"{name}.sock")

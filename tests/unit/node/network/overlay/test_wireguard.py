@@ -37,6 +37,10 @@ def test_wireguard_key_is_generated_once_with_owner_only_permissions(tmp_path: p
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert generated_key.private not in repr(generated_key)
     path.write_text("something else")
+    assert load_or_generate(path) == generated_key
+    assert path.read_text().strip() == generated_key.private
+    path = tmp_path / "never-read.key"
+    path.write_text("something else")
     with pytest.raises(OSError, match="is not a WireGuard key; remove it"):
         load_or_generate(path)
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 
 import msgspec
 
@@ -19,14 +20,13 @@ from kybern.api.records.nodes import machines
 from kybern.api.syntax import ip
 from kybern.api.types import EndpointSlice
 from kybern.client.informer import Informer
+from kybern.clock import until_tick
 from kybern.config import agent_files
 from kybern.config.addresses import split
 from kybern.config.models import NodeConfig
+from node.kept_files import RESTORE_INTERVAL, stamp
 
 log = logging.getLogger(__name__)
-
-# Seconds between two attempts to save the masters.
-_RETRY_INTERVAL = 60.0
 
 
 def current_masters(configured: Sequence[str], known: Sequence[str], api: EndpointSlice) -> list[str]:
@@ -55,6 +55,7 @@ class MasterDiscovery:
         self._file = config.data_dir / agent_files.MASTERS_FILE
         self._learn = learn
         self._masters = self._saved = agent_files.learned_masters(config.data_dir)
+        self._stamp = stamp(self._file)
         self._slices = slices
         self._changed = asyncio.Event()
         slices.on_change(self._on_slice)
@@ -70,28 +71,33 @@ class MasterDiscovery:
     async def run(self) -> None:
         """Follow the API until cancelled."""
         while True:
-            await self._changed.wait()
-            self._changed.clear()
-            if (api := self._slices.get(machines.API_SERVICE)) is None:
-                continue
-            masters = current_masters(self._configured, self._masters, api)
-            if masters != self._masters:
-                log.info("the masters are %s", ", ".join(masters))
-                self._masters = masters
-            await self._learn(masters)
-            if masters != self._saved and not await self._save(masters):
-                asyncio.get_running_loop().call_later(_RETRY_INTERVAL, self._changed.set)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(until_tick(RESTORE_INTERVAL)):
+                    await self._changed.wait()
+            if self._changed.is_set():
+                await self._follow()
+            if self._masters and (self._masters != self._saved or stamp(self._file) != self._stamp):
+                await self._save(self._masters)
+
+    async def _follow(self) -> None:
+        self._changed.clear()
+        if (api := self._slices.get(machines.API_SERVICE)) is None:
+            return
+        masters = current_masters(self._configured, self._masters, api)
+        if masters != self._masters:
+            log.info("the masters are %s", ", ".join(masters))
+            self._masters = masters
+        await self._learn(masters)
 
     def _on_slice(self, old: EndpointSlice | None, new: EndpointSlice | None) -> None:
         # Only the masters' own slice: whoever may write in `default` can add others to the Service.
         if new is not None and new.key == machines.API_SERVICE:
             self._changed.set()
 
-    async def _save(self, masters: list[str]) -> bool:
+    async def _save(self, masters: list[str]) -> None:
         try:
             await asyncio.to_thread(atomic_file.write, self._file, msgspec.json.encode(masters), mode=0o644)
         except OSError as error:
             log.warning("%s cannot be written: %s", self._file, error)
-            return False
-        self._saved = masters
-        return True
+            return
+        self._saved, self._stamp = masters, stamp(self._file)

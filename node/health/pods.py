@@ -66,7 +66,11 @@ async def paused(agent: Agent) -> list[Finding]:
 
 
 async def pulls(agent: Agent) -> list[Finding]:
-    """Return the image manager's findings about what image pulls could not use, such as a pull secret."""
+    """Return the image manager's findings about what image pulls could not use, such as a pull secret.
+
+    The records of pulls are restored first, because damage to their file would show only at the agent's next start.
+    """
+    await agent.context.images.restore_records()
     return await agent.context.images.findings(agent.pods.all())
 
 

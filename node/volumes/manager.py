@@ -23,6 +23,7 @@ from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Pod, PodSpec
 from kybern.api.types.pods import EmptyDirSource, ImageSource, Volume
 from kybern.clock import Clock
+from node.kept_files import Stamp, stamp
 from node.volumes import host_path, kubelet_layout, sub_path
 from node.volumes.csi import CsiVolumes
 from node.volumes.fs import tree
@@ -70,6 +71,8 @@ class VolumeManager:
         self._mounter = mounter
         # By pod and volume, a hash of the files as last written: most refreshes need not touch the disk.
         self._written: dict[str, dict[str, int | None]] = {}
+        # In the same way, the stamp of each of those files by its path. It shows what something else has changed.
+        self._stamps: dict[str, dict[str, dict[str, Stamp]]] = {}
         self._sizes: dict[str, dict[str, int]] = {}
         self._blocking = blocking
         # Grows file systems whose volumes were expanded while no pod had them; a container may need the room to start.
@@ -225,6 +228,7 @@ class VolumeManager:
         self._collector.forget(uid)
         self.persistent.forget(uid)
         self._written.pop(uid, None)
+        self._stamps.pop(uid, None)
         self._sizes.pop(uid, None)
         root = self.pod_dir(uid)
         if await self._blocking((root / "sub-paths").exists):
@@ -293,11 +297,15 @@ class VolumeManager:
         check_size(sum(sizes.values()) - sizes.get(volume.name, 0) + size)
         sizes[volume.name] = size
         written, digest = self._written[pod.uid], hash(tuple(files.items()))
-        if written[volume.name] != digest:
+        stamps = self._stamps.setdefault(pod.uid, {})
+        is_new = written[volume.name] != digest
+        if is_new or any(stamp(file) != was for file, was in stamps[volume.name].items()):
             written[volume.name] = None
             # Writing the files anew would empty a folder that a running container has mounted with a subPath.
             any_mode = docker_extras.ANNOTATION in pod.metadata.annotations
-            await self._blocking(lambda: atomic_writer.write(path, files, any_mode=any_mode))
+            write = atomic_writer.write if is_new else atomic_writer.repair
+            await self._blocking(lambda: write(path, files, any_mode=any_mode))
+            stamps[volume.name] = await self._blocking(lambda: atomic_writer.stamps(path, files))
             written[volume.name] = digest
 
     def _files_dir(self, path: Path, *, in_memory: bool) -> None:

@@ -5,13 +5,16 @@ They are stored next to the pod's volumes and removed with them.
 
 from __future__ import annotations
 
+import contextlib
 import os
 from pathlib import Path
 
 from kybern import atomic_file
+from kybern.api.syntax import ip
 from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Container as ContainerSpec
 from kybern.linux import open_regular
+from node.kept_files import Stamp, stamp
 
 # Kubernetes' bounds for a termination message.
 MAX_MESSAGE = 4096
@@ -19,6 +22,8 @@ MAX_MESSAGE = 4096
 MAX_POD_MESSAGES = 64 * 1024
 FALLBACK_BYTES = 2048
 FALLBACK_LINES = 80
+_MAX_ETC_BYTES = 64 * 1024
+_RESOLVING = ("hosts", "resolv.conf")
 
 
 def write_etc(pod_dir: Path, *, hosts: str, resolv: str, hostname: str) -> dict[str, Path]:
@@ -36,6 +41,23 @@ def write_etc(pod_dir: Path, *, hosts: str, resolv: str, hostname: str) -> dict[
                 file.write(content)
             os.fchmod(file.fileno(), 0o644)
     return {f"/etc/{name}": below(etc, FileName(name)) for name in files}
+
+
+def etc_stamps(pod_dir: Path) -> tuple[Stamp, ...]:
+    """A value that changes with the files that `is_etc_damaged` reads. They are mounted, so no disk is asked."""
+    return tuple(stamp(f"{pod_dir}/etc/{name}") for name in _RESOLVING)
+
+
+def is_etc_damaged(pod_dir: Path) -> bool:
+    """Whether hosts or resolv.conf has no usable line. Other changes stay, since containers may edit these files."""
+    for name in _RESOLVING:
+        # A container keeps the file that it has mounted, even after that was removed here.
+        with contextlib.suppress(OSError), open_regular(pod_dir / "etc", name) as file:
+            lines = map(str.split, file.read(_MAX_ETC_BYTES).decode(errors="replace").splitlines())
+            keys = (words[0] for words in lines if len(words) > 1)
+            if not any(ip.parse_address(key) is not None if name == "hosts" else key == "nameserver" for key in keys):
+                return True
+    return False
 
 
 def message_path(pod_dir: Path, name: str, attempt: int) -> Path:

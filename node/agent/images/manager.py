@@ -101,6 +101,7 @@ class ImageManager:
         self._layers = LayerKeeper(runtime) if isinstance(runtime, LayerStore) else None
         self._sources = sources
         self._records = records
+        self.restore_records = records.restore
         self._blocking = blocking
         self._verify = verify
         self._pulls: dict[tuple[str, str], asyncio.Task[Image]] = {}

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import msgspec
 
-from kybern import atomic_file
 from node.agent.images.pull_secrets import Login
 from node.agent.state.failures import ActionError
 from node.images.names import is_relayed, relayed_name
+from node.kept_files import KeptFiles
 from node.runtime.interface import ContainerRuntimeError, Image
 from node.runtime.references import parse
 from node.volumes.interface import Blocking
@@ -56,6 +56,7 @@ class PullRecords:
         self._blocking = blocking
         self._state = _State(secrets.token_hex(16))
         self._loaded = False
+        self._file = KeptFiles()
         self._file_lock = asyncio.Lock()
 
     async def load(self) -> None:
@@ -69,13 +70,23 @@ class PullRecords:
         async with self._file_lock:
             try:
                 if not self._loaded:
-                    self._state = msgspec.json.decode(await self._blocking(self._path.read_bytes), type=_State)
+                    data = await self._blocking(self._path.read_bytes)
+                    self._state = msgspec.json.decode(data, type=_State)
+                    self._file.adopt(self._path, data)
             except FileNotFoundError:
                 pass
             except (OSError, msgspec.MsgspecError) as error:
                 text = f"cannot read {self._path}: {error}; deleting it opens the node's private images to all pods"
                 raise ActionError("ImageInspectError", text) from error
             self._loaded = True
+
+    async def restore(self) -> None:
+        """Write the file again if something else has changed it. The next agent would otherwise start no pod."""
+        async with self._file_lock:
+            # A disk that takes no writes has a finding of its own.
+            with suppress(OSError):
+                if not self._file.is_intact():
+                    await self._blocking(self._file.restore)
 
     def accepted(self, image: Image, repository: str) -> set[str] | None:
         """The fingerprints of the credentials that open an image under a repository's name; None if it needs none.
@@ -140,7 +151,7 @@ class PullRecords:
         async with self._file_lock:
             data = msgspec.json.encode(self._state)
             try:
-                await self._blocking(lambda: atomic_file.write(self._path, data))
+                await self._blocking(lambda: self._file.write(self._path, data))
             except OSError as error:
                 raise ActionError("ErrImagePull", f"cannot write {self._path}: {error}") from error
 

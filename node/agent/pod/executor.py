@@ -69,6 +69,7 @@ from node.agent.state.restarts import has_changed
 from node.agent.staticpods.file_source import is_static
 from node.agent.status.images import digests_of, repository_digest
 from node.images.names import id_if_renamed
+from node.kept_files import Stamp
 from node.runtime.interface import (
     Container,
     ContainerConfig,
@@ -116,6 +117,7 @@ class ActionExecutor:
         self.kill_times: dict[str, datetime] = {}
         self._refresh_lock = asyncio.Lock()
         self._refreshed_at = 0.0
+        self._etc_stamps: tuple[Stamp, ...] = ()
         self._like_docker = Preparer(node, pod)
 
     async def recall(self) -> None:
@@ -132,6 +134,21 @@ class ActionExecutor:
                 began = self._node.clock.monotonic()
                 await self._node.volumes.refresh(self._pod())
                 self._refreshed_at = began
+
+    async def restore_etc(self) -> None:
+        """Write the pod's hosts and resolv.conf again if they are damaged. Raises OSError."""
+        node, pod = self._node, self._pod()
+        pod_dir = node.volumes.pod_dir(pod.uid)
+        if (stamps := files.etc_stamps(pod_dir)) == self._etc_stamps:
+            return
+        sandbox = next((sandbox for sandbox in node.pleg.seen(pod.uid).sandboxes if sandbox.ready), None)
+        # A start that hangs holds the lock, and must not hold up the refresh of tokens.
+        if sandbox is None or self._disk_lock.locked() or not (address := self._address(sandbox)):
+            return
+        async with self._disk_lock:
+            if await node.blocking(lambda: files.is_etc_damaged(pod_dir)):
+                await self._files(pod, address)
+        self._etc_stamps = stamps
 
     def only_inspects(self) -> bool:
         """As `PodFacts.only_inspects`."""

@@ -441,8 +441,9 @@ class PodWorker:
     async def _refresh(self) -> None:
         try:
             await self._executor.refresh_volumes()
+            await self._executor.restore_etc()
         except Exception:
-            log.exception("pod %s: cannot refresh its volumes", self._pod.key)
+            log.exception("pod %s: cannot refresh its files", self._pod.key)
         finally:
             self._tasks.pop(VOLUMES, None)
             if self._refresh_was_seen:

@@ -17,10 +17,11 @@ from pathlib import Path
 import msgspec
 from typing_extensions import override
 
-from kybern.clock import Clock, SystemClock
+from kybern.clock import Clock, SystemClock, until_tick
 from kybern.config.models import CriRuntime as CriConfig
 from kybern.pb.cri import runtime_pb2 as pb
-from kybern.tasks import spawn_supervised
+from kybern.tasks import spawn_supervised, stop
+from node.kept_files import RESTORE_INTERVAL
 from node.runtime import cdi, confinement, crun, drop_ins, open_files, pod_cgroups, trial
 from node.runtime.cri import config as cri_config
 from node.runtime.cri import (
@@ -108,7 +109,7 @@ class CriRuntime(Runtime, ImageExporter):
         self._events = EventSource(self._client, self._states)
         self._commands = Commands(self._client, self._statuses, self._is_containerd)
         self._log_rotator = LogRotator(self._client, self.containers, self._clock)
-        self._rotating: asyncio.Task[None] | None = None
+        self._upkeep: list[asyncio.Task[None]] = []
 
     @override
     async def version(self) -> RuntimeVersion:
@@ -142,8 +143,17 @@ class CriRuntime(Runtime, ImageExporter):
             if self._name == "containerd":
                 await self._recover_images()
             await self._ensure_pause()
-            if self._rotating is None:
-                self._rotating = spawn_supervised(self._log_rotator.run, name="log-rotation")
+            self._upkeep = self._upkeep or [
+                spawn_supervised(self._log_rotator.run, name="log-rotation"),
+                spawn_supervised(self._keep_network, name="cni-configuration"),
+            ]
+
+    async def _keep_network(self) -> None:
+        while True:
+            await asyncio.sleep(until_tick(RESTORE_INTERVAL))
+            # If this fails, so do new sandboxes, which is reported.
+            with contextlib.suppress(OSError):
+                await asyncio.to_thread(setup.restore_network, await self._cached_settings())
 
     @override
     async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
@@ -513,9 +523,7 @@ class CriRuntime(Runtime, ImageExporter):
     @override
     async def close(self) -> None:
         self._oom_kills.close()
-        if self._rotating is not None:
-            self._rotating.cancel()
-            await asyncio.wait({self._rotating})
+        await stop(*self._upkeep)
         await self._commands.close()
         await self._client.close()
 

@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from kybern import atomic_file
 from kybern.formats.image_archive import image_archive, image_config
 from kybern.host.crio import CrioConfig
 from kybern.images.manifests import digest_of
+from node.kept_files import write_if_different
 from node.runtime import crun, pause
 from node.runtime.interface import ContainerRuntimeError
 from node.runtime.references import normalize
@@ -133,6 +133,12 @@ def prepare_network(settings: CriSettings) -> Path | None:
     return min(others, default=None)
 
 
+def restore_network(settings: CriSettings) -> None:
+    """Write our CNI configuration and plugin again if they differ, unless that would hide another. Raises OSError."""
+    if not any(other.name > CONFIGURATION for other in _configured(settings.cni_configurations)):
+        _install(settings)
+
+
 def _configured(folder: Path) -> list[Path]:
     """The configurations for pods that are not ours."""
     files = folder.iterdir() if folder.is_dir() else ()
@@ -150,10 +156,8 @@ def _install(settings: CriSettings) -> None:
 
 
 def _write(path: Path, text: str, mode: int) -> None:
-    if path.exists() and path.read_text(errors="replace") == text:
-        return
     # Whole or not at all: the runtime looks at the folder while we write.
-    atomic_file.write(path, text.encode(), mode=mode)
+    write_if_different(path, text.encode(), mode)
 
 
 def remove_emptied_results(sandbox_id: str) -> bool:

@@ -11,13 +11,14 @@ from __future__ import annotations
 import os
 import stat
 import tempfile
-from collections.abc import Mapping
-from contextlib import closing
+from collections.abc import Iterable, Mapping
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
 from kybern.api.syntax.file_names import FileName, below
 from kybern.linux import open_regular
+from node.kept_files import Stamp, stamp
 from node.volumes import sub_path
 from node.volumes.fs import tree
 from node.volumes.interface import VolumeError
@@ -72,6 +73,20 @@ def write(root: Path, files: Mapping[str, FileEntry], *, any_mode: bool = False)
     return True
 
 
+def repair(root: Path, files: Mapping[str, FileEntry], *, any_mode: bool = False) -> bool:
+    """As `write`, for files that were written before. It mends them in place if it can, for mounts with a subPath."""
+    if (present := current(root)) is not None:
+        for name, entry in files.items():
+            with suppress(OSError), open_regular(root, f"{present.name}/{name}", os.O_RDWR) as file:
+                if file.read(len(entry.data) + 1) != entry.data:
+                    file.seek(0)
+                    file.write(entry.data)
+                    file.truncate()
+                if not any_mode:
+                    os.fchmod(file.fileno(), entry.mode)
+    return write(root, files, any_mode=any_mode)
+
+
 def current(root: Path) -> Path | None:
     """The directory that `..data` points to; None before the first write."""
     try:
@@ -80,6 +95,12 @@ def current(root: Path) -> Path | None:
         return root / name if is_ours and stat.S_ISDIR((root / name).lstat().st_mode) else None
     except OSError:
         return None
+
+
+def stamps(root: Path, names: Iterable[str]) -> dict[str, Stamp]:
+    """By path, stamps of which one changes when something else changes a file or a link that `write` has made."""
+    present = current(root) or root
+    return {path: stamp(path) for path in (str(root), str(present), *(f"{present}/{name}" for name in names))}
 
 
 def _check(name: str) -> None:

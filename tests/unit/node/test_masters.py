@@ -20,6 +20,7 @@ from kybern.client.informer import Informer
 from kybern.config.agent_files import MASTERS_FILE, learned_masters
 from kybern.config.models import NodeConfig, Tls
 from node.masters import MasterDiscovery, current_masters
+from tests.waiting import eventually_async
 
 A, B, C, D = (f"10.0.0.{n}:6444" for n in (1, 2, 3, 4))
 
@@ -93,3 +94,14 @@ def test_a_corrupt_file_is_ignored(tmp_path: Path, caplog: pytest.LogCaptureFixt
     (tmp_path / MASTERS_FILE).write_bytes(content)
     assert learned_masters(tmp_path) == []
     assert "masters.json cannot be read" in caplog.text
+
+
+async def test_a_damaged_file_of_masters_is_written_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("node.masters.RESTORE_INTERVAL", 0.05, raising=False)
+    client = FakeClient()
+    await client.create(resources.ENDPOINT_SLICES, api_slice([B], [B]), "default")
+    async with following(client, tmp_path):
+        for _ in range(2):
+            await eventually_async(lambda: learned_masters(tmp_path) == [B], "the file names the master")
+            await asyncio.sleep(0.1)
+            (tmp_path / MASTERS_FILE).write_text("damaged")

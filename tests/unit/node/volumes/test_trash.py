@@ -48,7 +48,10 @@ ALLOWED = {
     "volumes/identity.py": ("unlink unlink", "marks and notes"),
     "volumes/kubelet_layout.py": ("unlink unlink", "mount points"),
     "volumes/manager.py": ("tree.remove tree.remove", "a pod's own directories, without what is mounted in them"),
-    "volumes/projected/atomic_writer.py": ("tree.remove unlink unlink", "files that are written from API objects"),
+    "volumes/projected/atomic_writer.py": (
+        "tree.remove truncate unlink unlink",
+        "files that are written from API objects",
+    ),
     "volumes/sub_path.py": ("unlink", "mount points"),
 }
 

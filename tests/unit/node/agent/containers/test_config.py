@@ -15,7 +15,7 @@ from node.agent.prober.prober import NetworkProber
 from node.agent.state.restarts import spec_hash
 from node.health import pods as pod_checks
 from node.runtime.interface import Container, ContainerRuntimeError, ExecResult
-from node.volumes.interface import VolumeError
+from node.volumes.interface import VolumeError, run_inline
 from node.volumes.manager import VolumeManager
 from tests.unit.node.agent.bench import Bench, container, pod, scenario
 
@@ -514,5 +514,31 @@ def test_a_removal_that_keeps_failing_is_reported(tmp_path: Path) -> None:
             await asyncio.sleep(30)
             assert not node.exists(name)
         assert ["FailedKillPod" in node.reasons(name) for name in ("once", "often")] == [False, True]
+
+    scenario(tmp_path, steps)
+
+
+def test_damaged_files_of_a_pod_are_written_again_in_place_and_its_own_edits_stay(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        node.client.put(resources.CONFIG_MAPS, {"metadata": {"namespace": "default", "name": "c"}, "data": {"k": "v"}})
+        node.start()
+        mounts = [{"name": "c", "mountPath": "/etc/app"}]
+        node.pod(
+            "web", containers=[container(volumeMounts=mounts)], volumes=[{"name": "c", "configMap": {"name": "c"}}]
+        )
+        await node.running("web")
+        (folder,) = await run_inline(lambda: list(tmp_path.glob("**/pods/*/etc/..")))
+        key, resolv, hosts = folder / "volumes/c/k", folder / "etc/resolv.conf", folder / "etc/hosts"
+        edited = hosts.read_text() + "10.1.1.1 mine\n"
+        hosts.write_text(edited)
+        await asyncio.sleep(100)
+        assert hosts.read_text() == edited
+        for path in (key, resolv, hosts):
+            written = path.read_text().removesuffix("10.1.1.1 mine\n"), path.stat().st_ino
+            path.write_text("damaged")
+            await asyncio.sleep(50)
+            assert (path.read_text(), path.stat().st_ino) == written
+        key.resolve().unlink()
+        await node.until(key.exists, 50)
 
     scenario(tmp_path, steps)

@@ -540,7 +540,12 @@ class Runtime(Protocol):
         ...
 
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
-        """Run a command to its end. Raises ContainerRuntimeError with reason `Timeout` when that takes too long."""
+        """Run a command to its end.
+
+        Raises:
+            ContainerRuntimeError: with the reason `Timeout` when that takes too long. The command is killed then, with
+                what it has started, even if the caller has been cancelled.
+        """
         ...
 
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:

@@ -14,10 +14,10 @@ from node.runtime.cri.containerd_exec import ContainerdExecs
 from node.runtime.cri.exec_pipes import ExecPipes
 from node.runtime.cri.statuses import Statuses
 from node.runtime.interface import ContainerRuntimeError, DeadlineError, ExecResult, ProcessOptions, ProcessStream
+from node.runtime.processes import is_member
 from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient, unavailable_error
+from node.runtime.timed_commands import MAX_OUTPUT_BYTES, TimedCommands, finish
 
-# A command's output that is kept (probes show a line of it).
-_MAX_EXEC_OUTPUT_BYTES = 1024 * 1024
 _CANNOT_RUN = 126
 # CRI-O's exit code and output for a command that it has killed. No process can exit with that code.
 _CRIO_TIMED_OUT = (-1, b"command timed out")
@@ -32,9 +32,11 @@ class Commands:
         self._is_containerd = is_containerd
         self._exec_pipes = ExecPipes(client)
         self._execs = ContainerdExecs(client)
+        self._timed = TimedCommands()
 
     async def close(self) -> None:
-        """Stop waiting for commands."""
+        """Kill the commands that have a time limit, and stop waiting for the others."""
+        await self._timed.close()
         await self._execs.close()
 
     async def exec_as(self, container_id: str, command: Sequence[str], options: ProcessOptions) -> ExecResult:
@@ -42,7 +44,35 @@ class Commands:
         return await self._execs.run(container_id, command, options, partial(self._exec_pipes.closing, container_id))
 
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
-        """The runtime kills a command that takes too long."""
+        """See `Runtime.exec_sync`."""
+        try:
+            result = None
+            if await self._is_containerd() and is_member(await self._statuses.pid(container_id), container_id):
+                result = await self._timed.run(self._exec_directly(container_id, command, timeout))
+            return result or await self._exec_by_cri(container_id, command, timeout)
+        except ContainerRuntimeError as failure:
+            if failure.unavailable or failure.reason == "Timeout":
+                raise
+            # If the container exists and runs, it is the command that cannot be started.
+            await self._statuses.running(container_id)
+            return ExecResult(_CANNOT_RUN, str(failure).encode())
+
+    async def _exec_directly(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult | None:
+        """None if the container's shim does not allow that."""
+        closes = cri_config.CLOSES_EXEC_PIPES in (await self._statuses.last(container_id)).labels
+        pipes = partial(self._exec_pipes.closing, container_id) if closes else None
+        try:
+            async with asyncio.timeout(timeout + REQUEST_TIMEOUT):
+                process = await self._execs.start(container_id, command, ProcessOptions(), pipes)
+        except TimeoutError as error:
+            raise unavailable_error(f"at {self._client.endpoint} has not answered in time") from error
+        if process is None:
+            return None
+        await process.close_stdin()
+        return await finish(process, container_id, timeout, process.host_pid)
+
+    async def _exec_by_cri(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
+        """The runtime kills a command that takes too long, but may leave its children."""
         seconds = max(1, cri_config.whole_seconds(timeout))
         too_slow = f"the command has not ended after {timeout:g} s"
         request = pb.ExecSyncRequest(container_id=container_id, cmd=command, timeout=seconds)
@@ -56,15 +86,9 @@ class Commands:
             raise unavailable_error(f"at {self._client.endpoint} has not answered in time") from error
         except DeadlineError as failure:
             raise ContainerRuntimeError(too_slow, reason="Timeout") from failure
-        except ContainerRuntimeError as failure:
-            if failure.unavailable:
-                raise
-            # If the container exists and runs, it is the command that cannot be started.
-            await self._statuses.running(container_id)
-            return ExecResult(_CANNOT_RUN, str(failure).encode())
         if (response.exit_code, response.stderr) == _CRIO_TIMED_OUT:
             raise ContainerRuntimeError(too_slow, reason="Timeout")
-        return ExecResult(response.exit_code, (response.stdout + response.stderr)[:_MAX_EXEC_OUTPUT_BYTES])
+        return ExecResult(response.exit_code, (response.stdout + response.stderr)[:MAX_OUTPUT_BYTES])
 
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
         """See `Runtime.exec`."""

@@ -78,11 +78,11 @@ async def create_process(
         await client.tasks.Exec(request, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)
 
 
-async def start_process(client: CriClient, container_id: str, exec_id: str) -> None:
-    """Start a command. As in the CRI plugin, that may take any time. Raises ContainerRuntimeError."""
+async def start_process(client: CriClient, container_id: str, exec_id: str) -> int:
+    """Start a command, and return its pid. As in the CRI plugin, there is no deadline. Raises ContainerRuntimeError."""
     request = tasks_pb.ProcessRequest(container_id=container_id, exec_id=exec_id)
     with client.translate_errors():
-        await client.tasks.Start(request, metadata=NAMESPACE)
+        return (await client.tasks.Start(request, metadata=NAMESPACE)).pid
 
 
 async def release_stdin(client: CriClient, container_id: str, exec_id: str) -> None:

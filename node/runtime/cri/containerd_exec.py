@@ -1,8 +1,10 @@
-"""Runs a command that has input through containerd's task service, with FIFOs of the node's own, as Docker does.
+"""Runs a command through containerd's task service, with FIFOs of the node's own, as Docker does.
 
 containerd's CRI plugin stops passing on input as soon as the command closes its standard output or standard error, and
 it then reports an ordinary end of the input. `sh -c 'cat >dump'` does so where the shell replaces itself with `cat`:
 it would store the first kilobytes, and exit with 0. A client of the CRI can neither prevent nor notice that.
+
+Commands with a time limit go the same way. The CRI kills only their first process, and does not tell its pid.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ class ContainerdExecs:
 
     async def start(
         self, container_id: str, command: Sequence[str], options: ProcessOptions, pipes: Pipes | None
-    ) -> ProcessStream | None:
+    ) -> Exec | None:
         """The running command; None if the container's shim uses no FIFOs that the node can see.
 
         Raises:
@@ -46,7 +48,7 @@ class ContainerdExecs:
         main_fifo = Path((await containerd_api.main_process(self._client, container_id)).stdout)
         if not main_fifo.is_fifo():  # noqa: ASYNC240 - containerd's state is in memory
             return None
-        process = _Exec(self._client, container_id, self._clean_up)
+        process = Exec(self._client, container_id, self._clean_up)
         try:
             # The shim can reach this folder, and containerd removes it with the container.
             with tempfile.TemporaryDirectory(dir=main_fifo.parent.parent, ignore_cleanup_errors=True) as folder:
@@ -71,7 +73,7 @@ class ContainerdExecs:
         finally:
             await process.close()
 
-    def _clean_up(self, process: _Exec) -> None:
+    def _clean_up(self, process: Exec) -> None:
         task = spawn(process.clean_up(), name="containerd-exec", expected=(ContainerRuntimeError,))
         self._cleaning.add(task)
         task.add_done_callback(self._cleaning.discard)
@@ -81,10 +83,10 @@ class ContainerdExecs:
         await stop(*self._cleaning, expected=(ContainerRuntimeError,))
 
 
-class _Exec(ProcessStream):
+class Exec(ProcessStream):
     """One command. `on_close` has to call `clean_up`, which lasts as long as the command."""
 
-    def __init__(self, client: CriClient, container_id: str, on_close: Callable[[_Exec], None]) -> None:
+    def __init__(self, client: CriClient, container_id: str, on_close: Callable[[Exec], None]) -> None:
         self._client = client
         self._ids = container_id, secrets.token_hex(32)
         self._on_close = on_close
@@ -92,6 +94,7 @@ class _Exec(ProcessStream):
         self._outputs = OutputFifos()
         self._resources = contextlib.AsyncExitStack()
         self._exit: asyncio.Task[int] | None = None
+        self._pid = 0
         self._has_started = False
         self._has_released_stdin = False
         self._is_closed = False
@@ -110,13 +113,17 @@ class _Exec(ProcessStream):
         waiting = containerd_api.wait_for_exit(self._client, *self._ids)
         self._exit = spawn(waiting, name="containerd-exit", expected=(ContainerRuntimeError,))
         self._resources.push_async_callback(stop, self._exit, expected=(ContainerRuntimeError,))
-        await containerd_api.start_process(self._client, *self._ids)
+        self._pid = await containerd_api.start_process(self._client, *self._ids)
         self._has_started = True
         # The shim opens its reading end in the background.
         while (fifo := InputFifo.open(stdin)) is None and not self._exit.done():  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(_OPEN_INTERVAL)
         self._input = fifo
         await self._release_stdin()
+
+    async def host_pid(self) -> int:
+        """The command's process, as the shim sees it."""
+        return self._pid
 
     async def _release_stdin(self) -> None:
         """Leave the node with the only writing end, so that the input also ends if the agent dies."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from node.runtime.docker import calls, timeouts
@@ -18,39 +19,35 @@ from node.runtime.interface import (
     ProcessOptions,
     ProcessStream,
 )
-from node.runtime.processes import kill_member
+from node.runtime.timed_commands import TimedCommands, finish
 
 _EXEC_START_INTERVAL = 0.1
-# A command's output that is kept (probes show a line of it); the rest is read and dropped.
-_MAX_EXEC_OUTPUT_BYTES = 1024 * 1024
 _AS_MAIN = ProcessOptions()
 
 
 class Processes:
-    """Keeps no state."""
+    """Methods raise ContainerRuntimeError."""
 
     def __init__(self, client: EngineClient, containers: Containers) -> None:
         self._client = client
         self._containers = containers
+        self._timed = TimedCommands()
 
     async def run(
         self, container_id: str, command: Sequence[str], timeout: float | None, options: ProcessOptions = _AS_MAIN
     ) -> ExecResult:
-        """A command that takes too long is killed."""
-        exec_id, connection = await self._start_exec(container_id, command, options, tty=False, stdin=False)
-        kept = bytearray()
-        process = self._exec_process(exec_id, connection, tty=False)
-        try:
-            async with asyncio.timeout(timeout):
-                async for output in process.output():
-                    kept += output.data[: _MAX_EXEC_OUTPUT_BYTES - len(kept)]
-                return ExecResult(await process.exit_code(), bytes(kept))
-        except TimeoutError:
-            await self._kill_exec(exec_id, container_id)
-            text = f"the command has not ended after {timeout:g} s"
-            raise ContainerRuntimeError(text, reason="Timeout") from None
-        finally:
-            await process.close()
+        """A command that takes too long is killed, with all that it has started. The engine cannot do that."""
+
+        async def run() -> ExecResult:
+            exec_id, connection = await self._start_exec(container_id, command, options, tty=False, stdin=False)
+            process = self._exec_process(exec_id, connection, tty=False)
+            return await finish(process, container_id, timeout, partial(self._pid_of, exec_id))
+
+        return await self._timed.run(run())
+
+    async def close(self) -> None:
+        """Kill the commands that `run` has started."""
+        await self._timed.close()
 
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
         """Start a command; see `Runtime.exec`."""
@@ -110,14 +107,13 @@ class Processes:
 
         return EngineProcess(connection, tty=tty, result=result, resize=resize, pid=pid)
 
-    async def _kill_exec(self, exec_id: str, container_id: str) -> None:
-        """The engine cannot end a command, and a probe that hangs would leave one behind each time."""
+    async def _pid_of(self, exec_id: str) -> int:
+        """The process of a command; 0 if the engine does not tell."""
         with contextlib.suppress(ContainerRuntimeError):
             # On a busy node the command may have no process yet.
             for _ in range(round(timeouts.EXEC_START / _EXEC_START_INTERVAL)):
                 inspected = await self._client.call(calls.inspect_exec, exec_id)
                 if inspected.get("Pid") or inspected.get("ExitCode") is not None:
-                    break
+                    return int(inspected.get("Pid") or 0)
                 await asyncio.sleep(_EXEC_START_INTERVAL)
-            if inspected.get("Running") and inspected.get("Pid"):
-                kill_member(int(inspected["Pid"]), container_id)
+        return 0

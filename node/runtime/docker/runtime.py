@@ -325,6 +325,7 @@ class DockerRuntime(Runtime):
     @override
     async def close(self) -> None:
         self._oom_kills.close()
+        await self._processes.close()
         await self._images.close()
         await self._client.close()
 

@@ -238,3 +238,32 @@ async def test_a_command_whose_client_leaves_gets_the_end_of_its_input_and_goes_
     await read_until(process, b"started")
     await process.close()
     await eventually_async((tmp_path / "ended").exists)
+
+
+@pytest.mark.parametrize("caller_leaves", [False, True])
+@pytest.mark.parametrize(
+    "script", ["sleep 2000 || exit 1", "sleep 2000 | (setsid sleep 2000; true); true", "sleep 2000 & sleep 2000; true"]
+)
+async def test_a_timeout_kills_all_processes_of_a_command_and_no_others(
+    pods: Pods, script: str, caller_leaves: bool
+) -> None:
+    container = await pods.start("exec sleep 1000")
+    await pods.runtime.exec_sync(container, ["sh", "-c", "sleep 3000 >/dev/null 2>&1 &"], TIMEOUT)
+    hanging = asyncio.ensure_future(pods.runtime.exec_sync(container, ["sh", "-c", script], 2.0))
+
+    async def processes() -> list[bytes]:
+        lines = (await pods.runtime.exec_sync(container, ["ps", "-o", "args"], TIMEOUT)).output.splitlines()
+        return [line.strip() for line in lines if b"sleep" in line]
+
+    async def has_started() -> bool:
+        return hanging.done() or b"sleep 2000" in await processes()
+
+    async def are_gone() -> bool:
+        # A zombie would be listed as [sleep].
+        return await processes() == [b"sleep 1000", b"sleep 3000"]
+
+    await eventually_async(has_started, "the command runs")
+    if caller_leaves:
+        hanging.cancel()
+    await asyncio.gather(hanging, return_exceptions=True)
+    await eventually_async(are_gone, "only the container's other processes are left")

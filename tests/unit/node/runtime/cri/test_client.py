@@ -45,6 +45,7 @@ async def test_a_stop_that_races_with_an_exit_is_retried(tmp_path, monkeypatch, 
 async def runtime(tmp_path):
     made = CriRuntime(CriConfig(endpoint=f"unix://{tmp_path}/cri.sock"))
     made._client.runtime = AsyncMock()
+    made._client.runtime.Version.return_value = pb.VersionResponse(runtime_name="other")
     running = pb.ContainerStatusResponse(status=pb.ContainerStatus(state=pb.CONTAINER_RUNNING))
     made._client.runtime.ContainerStatus.return_value = running
     yield made

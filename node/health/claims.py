@@ -5,9 +5,8 @@ from __future__ import annotations
 import math
 import shlex
 import time
-from contextlib import closing
-from functools import partial
-from itertools import islice
+from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 from kybern import reasons
@@ -17,17 +16,33 @@ from kybern.api.records.replication import is_replicated
 from kybern.findings import Finding, Next, Ref
 from kybern.formatting import size
 from node.agent.agent import Agent
+from node.agent.eviction.files import FileCount, count_in_turns
 from node.disk.space import WARNING_SHARE
 from node.findings import warning
 from node.health.volumes import claims_in_use
-from node.volumes.fs import tree
 from node.volumes.interface import VolumeError
 from node.volumes.persistent import CLAIMS
 
 # The share of a processor that scanning may take. With many files, scans become rare.
 _DUTY_CYCLE = 0.001
-# Further files of a claim are not counted.
-MAX_FILES = 100_000
+# Seconds of CPU time for one claim in one look. The next look goes on from there.
+MAX_SECONDS = 3.0
+
+
+@dataclass
+class _Scan:
+    """One count of a claim's files, and the seconds of CPU time that it has taken."""
+
+    path: Path
+    count: FileCount
+    seconds: float = 0.0
+    ended_at: float = math.inf
+
+    def go_on(self) -> None:
+        """Count further files. Blocks."""
+        started = time.thread_time()
+        count_in_turns([self.count], lambda: time.thread_time() - started > MAX_SECONDS)
+        self.seconds += time.thread_time() - started
 
 
 class ClaimSizeCheck:
@@ -42,7 +57,7 @@ class ClaimSizeCheck:
         # By path. Claims only grow, so a claim is read again only when it seems too small.
         self._claimed: dict[Path, int] = {}
         self._findings: dict[Ref, Finding] = {}
-        self._next_walk = -math.inf
+        self._scans: dict[Ref, _Scan] = {}
         # The directory and the bytes of each claim in use, as last measured.
         self.sizes: dict[Ref, tuple[Path, int]] = {}
 
@@ -52,48 +67,58 @@ class ClaimSizeCheck:
         Scan the files again if that is due.
         """
         claims = {claim: path for claim, (path, written) in claims_in_use(self._agent).items() if written}
-        if self._node.clock.monotonic() >= self._next_walk:
-            self._claimed = {path: self._claimed[path] for path in claims.values() if path in self._claimed}
-            seconds = sum([await self._measure(claim, path) for claim, path in claims.items()])
-            self._next_walk = self._node.clock.monotonic() + seconds / _DUTY_CYCLE
+        self._claimed = {path: self._claimed[path] for path in claims.values() if path in self._claimed}
+        for claim, scan in list(self._scans.items()):
+            # Each claim has its part of the time, so that one with many files does not delay the others.
+            is_due = self._node.clock.monotonic() >= scan.ended_at + scan.seconds * len(claims) / _DUTY_CYCLE
+            if is_due or claims.get(claim) != scan.path:
+                self._scans.pop(claim).count.steps.close()
+        for claim, path in claims.items():
+            # Other checks report a disk or an API that fails. The last finding stands.
+            with suppress(OSError, VolumeError, StatusError):
+                await self._measure(claim, path)
         self._findings = {claim: finding for claim, finding in self._findings.items() if claim in claims}
         self.sizes = {claim: measured for claim, measured in self.sizes.items() if claim in claims}
         return list(self._findings.values())
 
-    async def _measure(self, claim: Ref, path: Path) -> float:
-        """Measure one claim's disk usage and update its finding. Return the seconds of CPU time that the scan took."""
-        volumes, seconds = self._node.volumes, 0.0
-        try:
-            if is_replicated(path) or await volumes.probe(path, lambda: path.is_mount() or not path.is_dir()):
-                return 0.0
-            used, seconds = await self._node.blocking(partial(_disk_usage, path))
+    async def _measure(self, claim: Ref, path: Path) -> None:
+        """Go on with the count of one claim's files, and update its finding."""
+        if claim not in self._scans:
+            if is_replicated(path) or await self._node.volumes.probe(
+                path, lambda: path.is_mount() or not path.is_dir()
+            ):
+                return
+            self._scans[claim] = _Scan(path, FileCount([path]))
+        scan = self._scans[claim]
+        if scan.ended_at < math.inf:
+            return
+        await self._node.blocking(scan.go_on)
+        count, used = scan.count, scan.count.size[path]
+        if count.complete:
             self.sizes[claim] = path, used
-            if _is_filling(used, self._claimed.get(path, 0)):
-                document = await self._node.read(CLAIMS, claim.name, claim.namespace) or {}
-                self._claimed[path] = quantity.whole(document.get("status", {}).get("capacity", {}).get("storage"))
-        except (OSError, VolumeError, StatusError):
-            # Other checks report a disk or an API that fails. The last finding stands.
-            return seconds
-        self._findings.pop(claim, None)
+        if _is_filling(used, self._claimed.get(path, 0)):
+            document = await self._node.read(CLAIMS, claim.name, claim.namespace) or {}
+            self._claimed[path] = quantity.whole(document.get("status", {}).get("capacity", {}).get("storage"))
+        if count.has_ended:
+            scan.ended_at = self._node.clock.monotonic()
+        # A part of the files can show that a claim is filling, but not that it has room.
         if (claimed := self._claimed.get(path, 0)) and _is_filling(used, claimed):
+            share = f"{'' if count.complete else 'at least '}{100 * used // claimed} %"
             cause = (
-                f"Claim {claim.name} holds {100 * used // claimed} % of its {size(claimed)}. "
-                "Beyond that it can fill the disk, or its pods may be stopped."
+                f"holds {share} of its {size(claimed)}. Beyond that it can fill the disk, or its pods may be stopped"
             )
-            text = f"Delete files, or enlarge the claim if its class allows that. On node {self._node.config.name}"
-            step = Next(text, f"sudo du -h --max-depth=1 {shlex.quote(str(path))}")
-            self._findings[claim] = warning(reasons.CLAIM_FILLING, cause, step, claim)
-        return seconds
+            self._warn(claim, path, cause)
+        elif count.unmeasurable:
+            self._warn(claim, path, f"may be full, but cannot be measured: {count.unmeasurable}")
+        elif count.complete:
+            self._findings.pop(claim, None)
+
+    def _warn(self, claim: Ref, path: Path, cause: str) -> None:
+        text = f"Delete files, or enlarge the claim if its class allows that. On node {self._node.config.name}"
+        step = Next(text, f"sudo du -h --max-depth=1 {shlex.quote(str(path))}")
+        self._findings[claim] = warning(reasons.CLAIM_FILLING, f"Claim {claim.name} {cause}.", step, claim)
 
 
 def _is_filling(used: int, claimed: int) -> bool:
     """Whether the used bytes are close enough to the claimed size, or beyond it, to deserve a warning."""
     return used > claimed * (1 - WARNING_SHARE)
-
-
-def _disk_usage(path: Path) -> tuple[int, float]:
-    """Return the bytes that a directory's files use, and the seconds of CPU time that counting took. Blocks."""
-    started = time.thread_time()
-    with closing(tree.usage_steps(path)) as steps:
-        used = sum(amount for amount, _ in islice(steps, MAX_FILES))
-    return used, time.thread_time() - started

@@ -17,7 +17,7 @@ _STEPS_PER_TURN = 1000
 
 
 class FileCount:
-    """The bytes and inodes that were found so far in each of one pod's directories."""
+    """The bytes and inodes that were found so far in some directories. Close `steps` to give it up before its end."""
 
     def __init__(self, roots: Iterable[Path]) -> None:
         self.size: Counter[Path] = Counter()
@@ -25,10 +25,13 @@ class FileCount:
         self.complete = False
         # Why it can never be complete, if that is the pod's doing.
         self.unmeasurable = ""
-        self.steps = self._count(roots)
+        self.roots = tuple(roots)
+        self.has_ended = False
+        self.steps = self._count()
 
-    def _count(self, roots: Iterable[Path]) -> Generator[None, None, None]:
-        for root in roots:
+    def _count(self) -> Generator[None, None, None]:
+        has_failed = False
+        for root in self.roots:
             try:
                 with closing(tree.usage_steps(root)) as steps:
                     for size, inodes in steps:
@@ -39,17 +42,14 @@ class FileCount:
                 self.unmeasurable = str(error.strerror)
             except OSError as error:
                 log.warning("cannot count the files in %s: %s", root, error)
-        self.complete = not self.unmeasurable
+                has_failed = True
+        self.has_ended, self.complete = True, not (self.unmeasurable or has_failed)
 
 
 def count_in_turns(counts: Sequence[FileCount], is_late: Callable[[], bool]) -> None:
-    """Give each a turn, and more until all are done or it is late. Blocks."""
+    """Give each a turn, and more until all have ended or it is late. The next call goes on from there. Blocks."""
     waiting, turns = deque(counts), 0
-    try:
-        while waiting and (turns < len(counts) or not is_late()):
-            count, turns = waiting.popleft(), turns + 1
-            if len(list(islice(count.steps, _STEPS_PER_TURN))) == _STEPS_PER_TURN:
-                waiting.append(count)
-    finally:
-        for count in counts:
-            count.steps.close()
+    while waiting and (turns < len(counts) or not is_late()):
+        count, turns = waiting.popleft(), turns + 1
+        if len(list(islice(count.steps, _STEPS_PER_TURN))) == _STEPS_PER_TURN:
+            waiting.append(count)

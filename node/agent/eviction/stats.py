@@ -61,6 +61,8 @@ class NodeStatsProvider(StatsProvider):
         self._data_dir = data_dir
         self._blocking = blocking
         self._images: Path | None = None
+        # By pod, the count that the last round did not finish. Starting anew, no round would see its last files.
+        self._unfinished: dict[str, FileCount] = {}
         # Bytes of memory that all pods together have left, where they are bounded.
         self.pods_memory: Callable[[], int | None] = lambda: None
 
@@ -99,7 +101,7 @@ class NodeStatsProvider(StatsProvider):
 
     @override
     async def disk(self, pods: Sequence[Pod]) -> Sequence[PodUsage]:
-        if not pods:
+        if not pods and not self._unfinished:
             return []
         try:
             reported = await self._runtime.layer_bytes()
@@ -128,6 +130,8 @@ class NodeStatsProvider(StatsProvider):
         pids = {usage.container_id: usage.pid for usage in await self._runtime.usage()}
         containers = {pod.uid: self._pleg.seen(pod.uid).containers for pod in pods}
 
+        earlier, self._unfinished = self._unfinished, {}
+
         def count() -> list[_PodFiles]:
             known, counted = set(_upper_directories("self")), []
             for pod in pods:
@@ -140,12 +144,19 @@ class NodeStatsProvider(StatsProvider):
                 of_images = [below(root / "volumes", FileName(v.name)) for v in pod.spec.volumes if v.image]
                 images = [path for volume in of_images for path in directories_of(volume)]
                 roots = dict.fromkeys([*volumes.values(), *(layer for _, layer in layers if layer), *images])
-                counted.append(_PodFiles(pod, layers, volumes, images, FileCount(roots)))
+                goes_on = pod.uid in earlier and earlier[pod.uid].roots == tuple(roots)
+                counted.append(
+                    _PodFiles(pod, layers, volumes, images, earlier.pop(pod.uid) if goes_on else FileCount(roots))
+                )
+            for given_up in earlier.values():
+                given_up.steps.close()
             deadline = time.monotonic() + COUNT_TIMEOUT
             count_in_turns([files.count for files in counted], lambda: time.monotonic() > deadline)
             return counted
 
-        return await self._blocking(count)
+        counted = await self._blocking(count)
+        self._unfinished = {files.pod.uid: files.count for files in counted if not files.count.has_ended}
+        return counted
 
     def _disk_of(self, files: _PodFiles, reported: Mapping[str, int]) -> PodUsage:
         containers: defaultdict[str, int] = defaultdict(int)

@@ -228,6 +228,31 @@ async def test_a_directory_that_outgrows_its_claim_is_a_warning_until_the_claim_
     assert not await check.look()
 
 
+async def test_the_count_of_a_claim_with_many_files_goes_on_and_a_part_ends_no_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    claim = Ref("PersistentVolumeClaim", "data", "a")
+    monkeypatch.setattr(claims, "claims_in_use", lambda agent: {claim: (tmp_path, True)})
+    monkeypatch.setattr(claims, "_DUTY_CYCLE", math.inf)
+    monkeypatch.setattr(claims, "MAX_SECONDS", -1, raising=False)
+    monkeypatch.setattr("node.volumes.fs.tree.usage_steps", lambda root: ((1, 1) for _ in range(150_500)))
+
+    async def read(*_key: str) -> dict[str, Any]:
+        return {"status": {"capacity": {"storage": "150k"}}}
+
+    volumes = SimpleNamespace(probe=lambda path, work: run_inline(work))
+    context = SimpleNamespace(
+        clock=SystemClock(), volumes=volumes, blocking=run_inline, read=read, config=SimpleNamespace(name="n1")
+    )
+    check = claims.ClaimSizeCheck(cast("Any", SimpleNamespace(context=context)))
+    looks = [await check.look() for _ in range(150)]
+    assert not check.sizes
+    assert "holds at least 100 %" in looks[-1][0].cause
+    assert "holds 100 %" in (await check.look())[0].cause
+    assert await check.look()
+    assert check.sizes == {claim: (tmp_path, 150_500)}
+
+
 async def test_a_claim_whose_folder_is_removed_under_its_pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     claim = Ref("PersistentVolumeClaim", "data", "a")
     monkeypatch.setattr(volumes, "claims_in_use", lambda agent: {claim: (tmp_path / "gone", True)})

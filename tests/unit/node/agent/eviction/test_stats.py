@@ -81,6 +81,22 @@ async def test_a_pod_with_too_many_files_does_not_hold_up_the_others_and_goes_fi
     assert not storage_message(many)
 
 
+async def test_a_count_that_was_cut_short_goes_on_in_the_next_round(node, tmp_path, monkeypatch):
+    monkeypatch.setattr(stats, "COUNT_TIMEOUT", -1)
+    pods = [node.add("many")]
+    for number in range(1100):
+        (tmp_path / f"many/volumes/v/{number}").touch()
+    assert [(await node.disk(pods))[0].incomplete for _ in range(2)] == [True, False]
+
+
+async def test_a_count_that_fails_is_incomplete(node, monkeypatch):
+    def refuse(root):
+        raise OSError("too many open files")
+
+    monkeypatch.setattr(tree, "usage_steps", refuse)
+    assert (await node.disk([node.add("web")]))[0].incomplete
+
+
 async def test_depth_does_not_hide_files_from_a_limit(node, tmp_path, monkeypatch):
     monkeypatch.setattr(tree, "MAX_REMEMBERED", 40)
     deep = node.add("deep")

@@ -130,7 +130,6 @@ class NetworkStack:
         self._master: IPv4Address | None = None
         shared.on_service_change(self._on_service)
         self._announcer = L2Announcer(settings, shared, self._network, client, clock, config.cluster.node_grace_period)
-        self._checks = HealthCheckServer(settings.node, shared)
         self._ingress = ProxyLauncher(config, client, self._informers, clock, self._live)
         self._ingress.on_change = self._notify
         self.proxy_metrics, self.proxy_stats = self._ingress.metrics, self._ingress.stats
@@ -155,6 +154,7 @@ class NetworkStack:
         routing6 = ipv6_routing(settings)
         self._proxier6 = None if routing6 is None else self._make_proxier(routing6, NoConntrack(), clock, settings.ipv6)
         self.proxiers = [*filter(None, (self.proxier, self._proxier6))]
+        self._checks = HealthCheckServer(settings.node, shared, self.proxiers, clock, self._has_cloud)
         self._policies = self._informers.of(kinds.NETWORK_POLICIES)
         self.policies = PolicyEnforcer(
             self._informers,
@@ -200,7 +200,7 @@ class NetworkStack:
             hosts = reserved_of(settings, shared.nodes.all(), shared.slices_of(API_SERVICE), self._addresses.current)
             servers = ((parse_any(server.host), server.port) for server in self._dns.upstreams.current())
             name_servers = frozenset((host, port) for host, port in servers if host is not None)
-            return replace(hosts, name_servers=name_servers, has_cloud=bool(self._live.current.cloud_provider))
+            return replace(hosts, name_servers=name_servers, has_cloud=self._has_cloud())
 
         others = partial(in_use_elsewhere, shared.nodes, settings.node)
         pods = settings.pods if ipv6 is None else ipv6.pods
@@ -210,6 +210,9 @@ class NetworkStack:
             settings.node, shared, gate, flows, clock, self.pods, ipv6, reserved=reserved, problems=self._problems
         )
         return proxier
+
+    def _has_cloud(self) -> bool:
+        return bool(self._live.current.cloud_provider)
 
     def _hosts(self) -> list[Address]:
         """The addresses of nodes and masters."""

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
+
+from typing_extensions import override
 
 from kybern.backoff import Backoff
 from kybern.clock import Clock
@@ -32,6 +35,17 @@ class RuleSyncLoop(SyncLoop):
         # Why the rules are not up to date; empty when they are.
         self.problem = ""
         self._subject = subject
+        # Since when a change has waited for the next write, and since when writes have been tried without success.
+        self._changed_at = self._tried_since = math.inf
+
+    @override
+    def changed(self) -> None:
+        self._changed_at = min(self._changed_at, self._clock.monotonic())
+        super().changed()
+
+    def delay(self) -> float:
+        """The seconds for which the oldest change or repair has not been written; 0 if the rules are up to date."""
+        return max(0.0, self._clock.monotonic() - min(self._changed_at, self._tried_since))
 
     def repair(self) -> None:
         """Compare everything soon: another program may have changed the rules."""
@@ -44,8 +58,10 @@ class RuleSyncLoop(SyncLoop):
         backoff = Backoff(base=0.5, cap=30.0)
 
         async def sync(full: bool) -> None:
+            self._tried_since = min(self._tried_since, self._changed_at, self._clock.monotonic())
+            self._changed_at = math.inf
             await write(full)
-            self.problem = ""
+            self.problem, self._tried_since = "", math.inf
 
         def on_error(error: RoutingError, wait: float) -> None:
             if backoff.failures >= _FAILURES_UNTIL_REPORTED:

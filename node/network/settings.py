@@ -18,6 +18,8 @@ OUTSIDE_MARK = 0x8000
 # On packets that service routing leaves to the host: to its firewall, or to a program (see node.proxy.published).
 HOST_MARK = 0x1000
 DNS_PORT = 53
+# kube-proxy's port, at which a cloud's load balancers check a node.
+HEALTH_PORT = 10256
 # DNAT leads here, so that port 53 stays free for a name server on the host or in a hostNetwork pod.
 _DNS_LISTEN_PORT = 10053
 
@@ -103,7 +105,7 @@ def settings_of(config: NodeConfig) -> NetworkSettings:
         wireguard_port=config.cluster.wireguard_port,
         wireguard_key=config.data_dir / "wireguard.key",
         reserved_ports=frozenset({*reserved, *(("tcp", int(port)) for _, _, port in masters if port.isdecimal())}),
-        local_ports=frozenset({int(config.agent_address.rpartition(":")[2] or 0), *proxy} - {0}),
+        local_ports=frozenset({int(config.agent_address.rpartition(":")[2] or 0), HEALTH_PORT, *proxy} - {0}),
         masters=frozenset(filter(None, (parse_any(host.strip("[]")) for host, _, _ in masters))),
         node_ports=range(config.cluster.node_port_first, config.cluster.node_port_last + 1),
     )

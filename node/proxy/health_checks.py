@@ -1,23 +1,29 @@
-"""Tells load balancers whether this node has endpoints of a Service (`healthCheckNodePort`).
+"""Answers the health checks of load balancers, as kube-proxy does.
 
-One HTTP server per Service with `externalTrafficPolicy: Local`: 200 with endpoints here, 503 without.
+Port 10256 says whether the node routes Services. The `healthCheckNodePort` of a Service with
+`externalTrafficPolicy: Local` also says whether the node has one of its endpoints.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import partial
+from http import HTTPStatus
 
 from kybern import reasons
+from kybern.api.types import Node
+from kybern.clock import Clock
 from kybern.key import Key
 from kybern.problems import problems
 from node.findings import on_node, warning
 from node.network.informers import NetworkInformers
-
-if TYPE_CHECKING:
-    from aiohttp import web
+from node.network.settings import HEALTH_PORT
+from node.proxy.proxier import Proxier
+from node.proxy.status_port import Answer, StatusPort
 
 log = logging.getLogger(__name__)
 
@@ -26,23 +32,38 @@ BATCH = 0.05
 # After a port that something else listens on.
 RETRY_INTERVAL = 30.0
 _TTL = RETRY_INTERVAL + 5
+# Seconds for which a change may wait for the packet filter. kube-proxy allows twice its sync period.
+MAX_DELAY = 60.0
+# The cluster autoscaler's taint on a node that it is about to remove.
+_TO_BE_DELETED = "ToBeDeletedByClusterAutoscaler"
 
 
 @dataclass
 class _Check:
-    """What a server answers; a change needs no new server."""
+    """What a port answers; a change needs no new socket."""
 
     service: Key
+    port: StatusPort
     endpoints: int = 0
-    runner: web.AppRunner | None = field(default=None, compare=False)
 
 
 class HealthCheckServer:
-    """Serves the `healthCheckNodePort` of each Service. Run it in a task."""
+    """Serves port 10256 and the `healthCheckNodePort` of each Service. Run it in a task."""
 
-    def __init__(self, node: str, informers: NetworkInformers) -> None:
+    def __init__(
+        self,
+        node: str,
+        informers: NetworkInformers,
+        proxiers: Sequence[Proxier],
+        clock: Clock,
+        has_cloud: Callable[[], bool],
+    ) -> None:
         self._node = node
         self._informers = informers
+        self._proxiers = proxiers
+        self._clock = clock
+        self._has_cloud = has_cloud
+        self._own = StatusPort(HEALTH_PORT, self._answer_for_node)
         self._checks: dict[int, _Check] = {}
         self._ports: dict[Key, int] = {}
         self._changed: set[Key] = set()
@@ -57,10 +78,10 @@ class HealthCheckServer:
                 self._wake.clear()
                 changed, self._changed = self._changed, set()
                 for key in changed:
-                    await self._update(key)
+                    self._update(key)
                     await asyncio.sleep(0)
                 await self._listen()
-                waits = any(check.runner is None for check in self._checks.values())
+                waits = not (self._own.is_open and all(check.port.is_open for check in self._checks.values()))
                 try:
                     async with asyncio.timeout(RETRY_INTERVAL if waits else None):
                         await self._wake.wait()
@@ -68,10 +89,10 @@ class HealthCheckServer:
                     continue
                 await asyncio.sleep(BATCH)
         finally:
-            for port in list(self._checks):
-                await self._close(port)
+            for port in (self._own, *(check.port for check in self._checks.values())):
+                port.close()
 
-    async def _update(self, key: Key) -> None:
+    def _update(self, key: Key) -> None:
         service = self._informers.services.get(key)
         port = 0
         if service is not None and service.spec.external_traffic_policy == "Local":
@@ -79,11 +100,11 @@ class HealthCheckServer:
         old = self._ports.pop(key, 0)
         # The port may have passed to another Service already.
         if old and old != port and old in self._checks and self._checks[old].service == key:
-            await self._close(old)
+            self._checks.pop(old).port.close()
         if service is None or not port:
             return
         self._ports[key] = port
-        check = self._checks.setdefault(port, _Check(key))
+        check = self._checks.setdefault(port, _Check(key, StatusPort(port, partial(self._answer_for_service, port))))
         family = "IPv6" if ":" in service.spec.cluster_ip else "IPv4"
         slices = (
             endpoint_slice for endpoint_slice in self._informers.slices_of(key) if endpoint_slice.address_type == family
@@ -101,52 +122,70 @@ class HealthCheckServer:
         )
 
     async def _listen(self) -> None:
-        for port, check in self._checks.items():
-            if check.runner is None:
-                await self._start(port, check)
-
-    async def _start(self, port: int, check: _Check) -> None:
-        from aiohttp import web  # noqa: PLC0415 - loaded at the first use
-
-        async def answer(_: web.Request) -> web.Response:
-            return health_response(check.service, check.endpoints)
-
-        application = web.Application()
-        application.router.add_get("/{path:.*}", answer)
-        runner = web.AppRunner(application, access_log=None)
-        await runner.setup()
-        try:
-            await web.TCPSite(runner, None, port).start()
-        except OSError as error:
-            log.warning("service %s: healthCheckNodePort %d cannot be served: %s", check.service, port, error.strerror)
-            cause = (
-                f"Load balancers cannot check the node for Service {check.service}, and so leave it out: "
-                f"healthCheckNodePort {port} cannot be opened: {error.strerror}."
+        # Without a cloud no balancer is known to ask, and a CNI plugin may serve the port in kube-proxy's place.
+        if not self._own.is_open and (error := await _open(self._own)) and self._has_cloud():
+            _report(
+                HEALTH_PORT, f"Load balancers cannot check the node, and so leave it out: port {HEALTH_PORT}", error
             )
-            step = on_node("stop the program that has the port", f"sudo ss -tlpn 'sport = {port}'")
-            problems().report(warning(reasons.HEALTH_CHECK_PORT_TAKEN, cause, step), after=_TTL, ttl=_TTL)
-            await runner.cleanup()
-            return
-        check.runner = runner
+        for number, check in self._checks.items():
+            if not check.port.is_open and (error := await _open(check.port)):
+                cause = f"Load balancers cannot check the node for Service {check.service}, and so leave it out"
+                _report(number, f"{cause}: healthCheckNodePort {number}", error)
 
-    async def _close(self, port: int) -> None:
-        check = self._checks.pop(port, None)
-        if check is not None and check.runner is not None:
-            await check.runner.cleanup()
+    def _delays(self) -> dict[str, float]:
+        return {proxier.family: proxier.loop.delay() for proxier in self._proxiers}
+
+    def _answer_for_node(self, path: str) -> Answer:
+        return node_answer(path, self._delays(), self._informers.nodes.get(Key("", self._node)), self._clock.now())
+
+    def _answer_for_service(self, port: int, _path: str) -> Answer:
+        check, is_healthy = self._checks[port], max(self._delays().values()) < MAX_DELAY
+        body = {
+            "service": {"namespace": check.service.namespace, "name": check.service.name},
+            "localEndpoints": check.endpoints,
+            "serviceProxyHealthy": is_healthy,
+        }
+        status = _status(is_healthy=is_healthy and check.endpoints > 0)
+        return Answer(status, body, {"X-Load-Balancing-Endpoint-Weight": check.endpoints})
 
     def _on_change(self, key: Key) -> None:
         self._changed.add(key)
         self._wake.set()
 
 
-def health_response(service: Key, endpoints: int) -> web.Response:
-    """What load balancers read: the status; and people: the rest."""
-    from aiohttp import web  # noqa: PLC0415 - loaded at the first use
+def node_answer(path: str, delays: Mapping[str, float], node: Node | None, now: datetime) -> Answer:
+    """The answer at port 10256. `delays` has the seconds by which each family's rules are behind. Pure.
 
-    body = {
-        "service": {"namespace": service.namespace, "name": service.name},
-        "localEndpoints": endpoints,
-        "serviceProxyHealthy": True,
-    }
-    headers = {"X-Content-Type-Options": "nosniff", "X-Load-Balancing-Endpoint-Weight": str(endpoints)}
-    return web.json_response(body, status=200 if endpoints else 503, headers=headers)
+    Only `/healthz` also fails on a node that is being removed, so that balancers drain it.
+    """
+    if path not in ("/healthz", "/livez"):
+        return Answer(HTTPStatus.NOT_FOUND, {})
+
+    def health(delay: float) -> dict[str, object]:
+        return {"lastUpdated": (now - timedelta(seconds=delay)).isoformat(), "healthy": delay < MAX_DELAY}
+
+    worst = max(delays.values())
+    body = {**health(worst), "currentTime": now.isoformat(), "status": {f: health(d) for f, d in delays.items()}}
+    if path == "/livez":
+        return Answer(_status(is_healthy=worst < MAX_DELAY), body)
+    stays = node is not None and not node.deleting and all(taint.key != _TO_BE_DELETED for taint in node.spec.taints)
+    return Answer(_status(is_healthy=worst < MAX_DELAY and stays), {**body, "nodeEligible": stays})
+
+
+def _status(*, is_healthy: bool) -> HTTPStatus:
+    return HTTPStatus.OK if is_healthy else HTTPStatus.SERVICE_UNAVAILABLE
+
+
+async def _open(port: StatusPort) -> OSError | None:
+    try:
+        await port.open()
+    except OSError as error:
+        return error
+    return None
+
+
+def _report(port: int, subject: str, error: OSError) -> None:
+    cause = f"{subject} cannot be opened: {error.strerror}."
+    log.warning("%s", cause)
+    step = on_node("stop the program that has the port", f"sudo ss -tlpn 'sport = {port}'")
+    problems().report(warning(reasons.HEALTH_CHECK_PORT_TAKEN, cause, step), after=_TTL, ttl=_TTL)

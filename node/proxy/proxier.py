@@ -62,9 +62,9 @@ class Proxier:
 
         `reserved` is asked again when nodes or masters change, and after `hosts_changed`.
         """
-        self._family = "IPv4" if ipv6 is None else "IPv6"
+        self.family = "IPv4" if ipv6 is None else "IPv6"
         self.ready = asyncio.Event()
-        self.loop = RuleSyncLoop(f"the {self._family} rules of Services", clock)
+        self.loop = RuleSyncLoop(f"the {self.family} rules of Services", clock)
         self.following = PropagationTracker(informers, clock)
         self._node = node
         self._zone = ""
@@ -232,7 +232,7 @@ class Proxier:
             return
         refused = "its rules cannot be made; the node's log says why" if failed else self._quarantine.reason(key)
         problem = f"it is not served: {refused}" if refused else plan.problem
-        self._problems.report(self._family, plan.about, problem, of_node=bool(refused))
+        self._problems.report(self.family, plan.about, problem, of_node=bool(refused))
 
     def _node_addresses(self) -> set[IPv4Address]:
         """Of the nodes that know the way back to this node's pods by the link that they are asked on."""

@@ -61,9 +61,10 @@ def open_paths(address, port, paths):
 def test_masters_and_nodes_listen_only_on_the_documented_ports(cluster):
     master, node = (cluster.lab.subnet.host(name) for name in ("m1", "n1"))
     wireguard = [("udp", address, 51820) for address in ("0.0.0.0", "::")]
+    health = [("tcp", address, 10256) for address in ("0.0.0.0", "::")]
     expected = {
         "m1": {("tcp", master, port) for port in (2379, 2380, 6443, 6444, 6445)},
-        "n1": {("tcp", node, 10250), ("tcp", DNS, 10053), ("udp", DNS, 10053), *wireguard},
+        "n1": {("tcp", node, 10250), ("tcp", DNS, 10053), ("udp", DNS, 10053), *wireguard, *health},
     }
 
     def as_documented():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import socket
 
 import pytest
 
@@ -89,3 +90,20 @@ def test_the_nodes_own_addresses_and_their_health_checks(network: Lab) -> None:
     retry(lambda: (health(n1), health(n2)) == (("200", 1), ("503", 0)))
     network.remove("services", "web", "default")
     retry(lambda: not network.outside.run("curl", "-s", "-m2", f"http://{n1.address}:31999/", check=False))
+
+
+def test_port_10256_answers_a_balancer_and_a_taken_one_stops_nothing(network: Lab) -> None:
+    n1 = network.nodes[0]
+
+    def health(path: str) -> str:
+        return network.outside.run("curl", "-si", "-m2", f"http://{n1.address}:10256{path}", check=False)[9:12]
+
+    retry(lambda: (health("/healthz"), health("/livez")) == ("200", "200"))
+    n1.kill()
+    with n1.ns.socket(socket.SOCK_STREAM) as taken:
+        taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        taken.bind(("", 10256))
+        taken.listen()
+        n1.start()
+        n1.ready()
+    retry(lambda: health("/healthz") == "200", 90)

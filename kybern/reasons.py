@@ -197,7 +197,7 @@ NODE_PRESSURE = _reason("NodePressure")
 # [Two machines have one name](../troubleshooting.md#two-machines-with-one-name).
 DUPLICATE_NODE = _reason("DuplicateNode")
 NODE_CONTESTED = _reason("NodeContested")
-# The node's Ingress proxy does not listen.
+# The node's Ingress proxy does not listen, or does not answer.
 INGRESS_PROXY_DOWN = _reason("IngressProxyDown")
 # The node's [firewall](../firewall.md) keeps visitors from its Ingress proxy. An Ingress or a Gateway has this
 # finding if that holds for all of its nodes.
@@ -276,7 +276,7 @@ NODE_ADDRESS_GONE = _reason("NodeAddressGone")
 POD_RANGE_MISSING = _reason("PodRangeMissing")
 # The node cannot take a load balancer's address.
 LOAD_BALANCER_ADDRESS_NOT_HELD = _reason("LoadBalancerAddressNotHeld")
-# Another program has a Service's `healthCheckNodePort`.
+# Another program has a Service's `healthCheckNodePort`, or port 10256 in a cloud.
 HEALTH_CHECK_PORT_TAKEN = _reason("HealthCheckPortTaken")
 # The table of tracked connections is 90 % full.
 CONNTRACK_FILLING = _reason("ConntrackFilling")

@@ -107,6 +107,7 @@ nav:
       - design/controllers.md
       - design/dashboard.md
       - design/footprint.md
+      - design/healing.md
       - design/health.md
       - design/images.md
       - design/ingress.md

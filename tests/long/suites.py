@@ -255,6 +255,20 @@ SUITES = (
         purposes=_LAB_WITH_TOOLS,
     ),
     Suite(
+        "outcomes",
+        "generated faults, after which all works again or a finding names what does not",
+        full="python -m tests.fault.outcomes",
+        smallest="python -m tests.fault.outcomes --faults 1",
+        purposes=_LAB,
+    ),
+    Suite(
+        "quiet-outcomes",
+        "ordinary work that must give no finding",
+        full="python -m tests.fault.outcomes --ordinary 2h",
+        smallest="python -m tests.fault.outcomes --ordinary 1s",
+        purposes=_LAB,
+    ),
+    Suite(
         "churn",
         "the daemons' memory through two hours of deploys, Jobs, previews and backups",
         full="python -m tests.fault.churn",

@@ -1,12 +1,13 @@
 """`python -m tests.fault.outcomes`: after a generated fault, all works again or a finding names what does not.
 
-Needs root. With `--ordinary 2h`: ordinary work gives no finding. Exit code 1 on a wrong verdict or a fault that could not be
-played; the last line is a summary in JSON.
+Needs root. With `--ordinary 2h`: ordinary work gives no finding. Exit code 1 on a wrong verdict or a fault that
+could not be played; the last line is a summary in JSON.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import os
 import signal
@@ -23,7 +24,7 @@ from lab.kubectl import ensure_kubectl
 from tests.fault.cluster.trial import say
 from tests.fault.outcomes import ordinary
 from tests.fault.outcomes.prober import CommandError
-from tests.fault.outcomes.trial import Result, play, settle
+from tests.fault.outcomes.trial import KINDS, Result, kind_of, play, settle
 from tests.fault.outcomes.verdict import Verdict
 from tests.fault.outcomes.world import StoppedError, World, new_world
 
@@ -37,7 +38,8 @@ class Run:
 
     def __init__(self, options: argparse.Namespace) -> None:
         self._options = options
-        self.seeds = deque(options.seeds or range(options.first, options.first + options.faults))
+        seeds = (seed for seed in itertools.count(options.first) if kind_of(seed) in (options.only or KINDS))
+        self.seeds = deque(options.seeds or itertools.islice(seeds, options.faults))
         self.results: list[Result] = []
         self.errors: list[str] = []
         self.stop = threading.Event()
@@ -47,9 +49,6 @@ class Run:
         while self.seeds and not self.stop.is_set() and len(self.errors) < _MAX_ERRORS:
             try:
                 with new_world(name, self._options.runtime, self.stop) as world:
-                    verdict, last = settle(world)
-                    if verdict is not Verdict.WORKS:
-                        raise LabError(f"a new lab is not healthy: {last.outages or last.findings}")
                     self._use(world)
             except StoppedError:
                 return
@@ -58,6 +57,9 @@ class Run:
                 say(f"ERROR on {name}: {error}")
 
     def _use(self, world: World) -> None:
+        verdict, last = settle(world, changing=False)
+        if verdict is not Verdict.WORKS:
+            raise LabError(f"a new lab is not healthy: {last.outages or last.findings}")
         while self.seeds:
             seed = self.seeds.popleft()
             if self._options.ordinary:
@@ -84,6 +86,7 @@ def main() -> int:
     parser.add_argument("seeds", nargs="*", type=int, help="each is one fault; default: --faults from --first on")
     parser.add_argument("--faults", type=int, default=150)
     parser.add_argument("--first", type=int, default=1)
+    parser.add_argument("--only", action="append", choices=KINDS, help="skip the seeds of other kinds")
     parser.add_argument("--labs", type=int, default=5, help="how many run side by side, at most")
     parser.add_argument("--ordinary", type=parse_duration, metavar="TIME", help="do ordinary work on one lab instead")
     parser.add_argument("--runtime", choices=(CONTAINERD, DOCKER), default=CONTAINERD)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,6 +27,10 @@ _LEFT_ALONE = frozenset(
     | {"nfs", "iscsi", "cephfs", "rbd", "fc", "glusterfs", "gitRepo", "quobyte", "scaleIO", "reference"}
     | {"address", "agent_address", "masters", "tls", "data_dir", "runtime", "cluster", "kubelet_dir", "static_pods"}
 )
+# Two of three draws go to the fields that most manifests set.
+_POPULAR = frozenset({"readinessProbe", "livenessProbe", "resources", "securityContext", "nodeSelector", "volumes"})
+# The API refuses most values of some fields, and all values of a few.
+_MAX_DRAWS = 6
 _NUMBERS = (0, 1, 2, 80, 8081, 65535, 2**31 - 1)
 _QUANTITIES = ("0", "1m", "1", "1Mi", "1000Gi", "100%")
 _WORDS = ("absent", "absent", "/absent", "/bin", "main", "extra", "n1", "linux", "windows")
@@ -50,7 +55,7 @@ class Drawer:
 
     def field(self, schema: Document) -> Document:
         """One of an object's optional fields, with a value."""
-        names = sorted(set(schema.get("properties", ())) - set(schema.get("required", ())) - _LEFT_ALONE)
+        names = _optional(schema)
         return {name: self.value(name, schema["properties"][name]) for name in self.random.sample(names, bool(names))}
 
     def value(self, name: str, schema: Document) -> Any:
@@ -85,33 +90,49 @@ class Drawer:
 
 @contextlib.contextmanager
 def workload_fault(world: World, random: Random) -> Iterator[Fault]:
-    """A new workload whose pod has up to three drawn fields. The prober expects it to run."""
+    """New workloads, which the prober expects to run. There are several, because most drawn fields are harmless."""
     schemas = json.loads(world.kubectl("get", "--raw=/openapi/v3/api/v1"))["components"]["schemas"]
-    drawer = Drawer(random, schemas, world.lab.subnet.gateway)
-    kind = random.choice(["Deployment", "StatefulSet", "DaemonSet", "Job", "Deployment", "StatefulSet", "CronJob"])
+    drawer, texts, manifests = Drawer(random, schemas, world.lab.subnet.gateway), [], []
+    # A CronJob is rare, because its first run is up to a minute away.
+    kinds = random.choices(["Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob"], [10, 4, 2, 3, 1], k=5)
+    for letter, kind in zip("abcde", kinds, strict=True):
+        pod, container = _accepted_fields(world, drawer, kind)
+        manifests.append(_workload(kind, f"trial-{letter}", pod, container))
+        texts.append(f"{kind.lower()}/trial-{letter}: pod {json.dumps(pod)}, container {json.dumps(container)}")
+    world.run("kubectl", "create", "--validate=false", "-f-", stdin="\n".join(manifests))
+    if "CronJob" in kinds:
+        world.pause(60 - time.time() % 60)
+    yield Fault("\n  ".join(["new workloads", *texts]))
+    world.run("kubectl", "delete", "-f-", stdin="\n".join(manifests))
+
+
+def _accepted_fields(world: World, drawer: Drawer, kind: str) -> tuple[Document, Document]:
+    """Up to three fields of a pod and its container, which the API accepts together."""
+    random = drawer.random
     # Without the scheduler, it is the node that has to refuse.
     pod: Document = {"nodeName": "n2"} if kind != "DaemonSet" and random.random() < 1 / 4 else {}
-    container: Document = {}
-    for _ in range(random.randint(1, 3)):
-        while True:
-            of_pod = random.random() < 1 / 2
-            field = drawer.field(schemas[_POD if of_pod else _CONTAINER])
-            drawn = (pod | field, container) if of_pod else (pod, container | field)
-            with contextlib.suppress(CommandError):
-                world.kubectl("create", "--dry-run=server", "--validate=false", "-f-", stdin=_workload(kind, *drawn))
-                pod, container = drawn
-                break
-    world.kubectl("create", "--validate=false", "-f-", stdin=_workload(kind, pod, container))
-    if kind == "CronJob":
-        world.run(
-            "kubectl", "wait", "cronjob/trial", "--for=jsonpath={.status.lastScheduleTime}", "--timeout=80s", timeout=99
+    fields = {_POD: pod, _CONTAINER: {}}
+    for owner in random.choices([_POD, _CONTAINER], k=random.randint(1, 3)):
+        properties = drawer.schemas[owner]["properties"]
+        name = random.choice(
+            sorted(set(properties) & _POPULAR) if random.random() < 2 / 3 else _optional(drawer.schemas[owner])
         )
-    yield Fault(f"a {kind} has the pod {json.dumps(pod)} and the container {json.dumps(container)}")
-    world.run("kubectl", "delete", kind, "trial")
+        for _ in range(_MAX_DRAWS):
+            drawn = fields | {owner: fields[owner] | {name: drawer.value(name, properties[name])}}
+            manifest = _workload(kind, "trial", drawn[_POD], drawn[_CONTAINER])
+            with contextlib.suppress(CommandError):
+                world.kubectl("create", "--dry-run=server", "--validate=false", "-f-", stdin=manifest)
+                fields = drawn
+                break
+    return fields[_POD], fields[_CONTAINER]
 
 
-def _workload(kind: str, pod: Document, container: Document) -> str:
-    labels, batch = {"app": "trial"}, kind.endswith("Job")
+def _optional(schema: Document) -> list[str]:
+    return sorted(set(schema.get("properties", ())) - set(schema.get("required", ())) - _LEFT_ALONE)
+
+
+def _workload(kind: str, name: str, pod: Document, container: Document) -> str:
+    labels, batch = {"app": name}, kind.endswith("Job")
     main: Document = {"name": "main", "image": "kybern/hello:1"}
     main |= {"command": ["true"]} if batch else {"readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1}}
     usual = {"terminationGracePeriodSeconds": 1, "restartPolicy": "Never" if batch else "Always"}
@@ -123,7 +144,7 @@ def _workload(kind: str, pod: Document, container: Document) -> str:
     elif not batch:
         spec["selector"] = {"matchLabels": labels}
     version = "batch/v1" if batch else "apps/v1"
-    return json.dumps({"apiVersion": version, "kind": kind, "metadata": {"name": "trial"}, "spec": spec})
+    return json.dumps({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec})
 
 
 @contextlib.contextmanager

@@ -51,6 +51,9 @@ def _without_ids(name: str) -> str:
 def process_fault(world: World, random: Random) -> Iterator[Fault]:
     name, (host, process) = choose(random, dict(_processes(world)))
     way = random.choice(["is stopped", "is stopped", "is killed", "is killed and restarted", "is starved", *_LIMITS])
+    if way in _LIMITS and Path(f"/proc/{process.pid}").stat().st_uid != 0:
+        # Another user's limits need CAP_SYS_RESOURCE, which most containers lack.
+        way = "is starved"
     with contextlib.ExitStack() as undo:
         undo.callback(lifecycle.start_host, world.lab, host)
         undo.callback(process.signal, signal.SIGCONT)
@@ -92,7 +95,7 @@ def _limited(world: World, host: str, process: Process, limit: int) -> Iterator[
     finally:
         # Its new children have inherited the limit.
         for one in processes.of_host(world.lab.names, host):
-            with contextlib.suppress(ProcessLookupError):
+            with contextlib.suppress(ProcessLookupError, PermissionError):
                 if resource.prlimit(one.pid, limit) == (0, before[1]):
                     resource.prlimit(one.pid, limit, before)
 

@@ -18,7 +18,8 @@ _STEPS = {
         for one in deployment/web statefulset/db daemonset/asker; do kubectl rollout status $one; done""",
     "a slow start": """kubectl patch deployment web -p '{"spec": {"template": {"spec": {"containers": [
             {"name": "main", "command": ["sh", "-c", "sleep '${R}0'; exec hello"]}]}}}}'
-        kubectl rollout status deployment/web; kubectl rollout undo deployment/web; kubectl rollout status deployment/web""",
+        kubectl rollout status deployment/web; kubectl rollout undo deployment/web
+        kubectl rollout status deployment/web""",
     "scaling": "kubectl scale deployment/web --replicas=$R; kubectl rollout status deployment/web",
     "scaling to zero": """kubectl create deployment idle --image=kybern/hello:1; kubectl rollout status deployment/idle
         kubectl scale deployment/idle --replicas=0; sleep $((R * 25)); kubectl delete deployment idle""",

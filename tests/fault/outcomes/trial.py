@@ -15,13 +15,14 @@ from tests.fault.outcomes.prober import CommandError
 from tests.fault.outcomes.verdict import LIMIT, Round, Verdict, judge, judge_recovery, piling_up, unnamed
 from tests.fault.outcomes.world import World
 
-_FAULTS = (
-    *[damage.process_fault] * 4,
-    *[damage.file_fault] * 3,
-    *[damage.network_fault] * 3,
-    *[configurations.workload_fault] * 4,
-    *[configurations.settings_fault] * 2,
-)
+KINDS = {
+    "process": damage.process_fault,
+    "file": damage.file_fault,
+    "network": damage.network_fault,
+    "workload": configurations.workload_fault,
+    "settings": configurations.settings_fault,
+}
+_CHANCES = ("process",) * 4 + ("file",) * 3 + ("network",) * 3 + ("workload",) * 4 + ("settings",) * 2
 _ROUND_INTERVAL = 1.5
 # `kybern status` costs ten times what the rest of a round does.
 _STATUS_INTERVAL = 6.0
@@ -41,13 +42,17 @@ class Result:
     recovered: bool = False
 
 
+def kind_of(seed: int) -> str:
+    return Random(seed).choice(_CHANCES)
+
+
 def play(world: World, seed: int) -> Result:
     """Raises CommandError, LabError or OSError if the fault cannot be made."""
     random, result = Random(seed), None
     try:
-        with random.choice(_FAULTS)(world, random) as fault:
+        with KINDS[random.choice(_CHANCES)](world, random) as fault:
             rounds = next(rounds for rounds in _watch(world, fault.host, changing=bool(fault.host)) if judge(rounds))
-            result = _result(seed, fault.text, rounds)
+            result = _result(seed, fault, rounds)
         _recover(world, fault.host, result)
     except (CommandError, LabError, OSError) as error:
         if result is None:
@@ -56,14 +61,18 @@ def play(world: World, seed: int) -> Result:
     return result
 
 
-def _result(seed: int, fault: str, rounds: list[Round]) -> Result:
+def _result(seed: int, fault: damage.Fault, rounds: list[Round]) -> Result:
     verdict, last = judge(rounds), rounds[-1]
     assert verdict is not None
     lines = [f"broken{', unnamed' * (one in unnamed(last))}: {one.what}: {one.error}" for one in last.outages]
     lines += [f"finding: {finding.text}" for finding in last.findings]
-    if verdict is Verdict.PILES_UP:
-        lines += [f"{thing}: from {rounds[0].counts[thing]} to {last.counts[thing]}" for thing in piling_up(rounds)]
-    return Result(seed, fault, verdict, last.at, lines, len(last.findings))
+    if last.at >= LIMIT:
+        lines += [
+            f"{thing} pile up: from {rounds[0].counts[thing]} to {last.counts[thing]}" for thing in piling_up(rounds)
+        ]
+    # Each drawn workload is a cause of its own.
+    naming = max((sum(finding.names(outage) for finding in last.findings) for outage in last.outages), default=0)
+    return Result(seed, fault.text, verdict, last.at, lines, len(last.findings) if fault.host else naming)
 
 
 def _recover(world: World, host: str, result: Result) -> None:

@@ -47,6 +47,10 @@ def test_single_good_rounds_do_not_hide_an_outage() -> None:
     assert first_verdict(lambda at: [SITE] * (at % 20 != 4)) == (Verdict.SILENT, 90)
 
 
+def test_two_short_outages_90_seconds_apart_are_not_one_long_one() -> None:
+    assert first_verdict(lambda at: [SITE] if at < 10 or 86 < at < 100 else [DB] * (at <= 86)) == (Verdict.WORKS, 102)
+
+
 def test_an_outage_that_begins_late_has_its_own_90_seconds() -> None:
     assert first_verdict(lambda at: [SITE] if at < 60 else [DB]) == (Verdict.SILENT, 150)
 

@@ -39,7 +39,7 @@ class Fault:
 def choose(random: Random, candidates: Mapping[str, T]) -> tuple[str, T]:
     """One candidate. Things that differ only in their IDs share one chance, and a seed finds its own on a new lab."""
     salt = random.random()
-    name = min(sorted(candidates), key=lambda name: Random(f"{salt}{_without_ids(name)}").random())
+    name = min(candidates, key=lambda name: [Random(f"{salt}{one}").random() for one in (_without_ids(name), name)])
     return name, candidates[name]
 
 

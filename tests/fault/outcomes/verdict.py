@@ -113,9 +113,12 @@ def piling_up(rounds: Sequence[Round]) -> list[str]:
 
 
 def _silent(rounds: Sequence[Round]) -> bool:
-    """Whether an outage that began LIMIT ago is still there, and unnamed in two rounds in a row."""
-    old = {outage.what for look in rounds if look.at <= rounds[-1].at - LIMIT for outage in look.outages}
-    return bool(old.intersection(*({outage.what for outage in unnamed(look)} for look in rounds[-2:])))
+    """Whether an outage began LIMIT ago, has been there in most rounds since, and is unnamed in two rounds in a row."""
+    since = rounds[-1].at - LIMIT
+    old = {outage.what for look in rounds if look.at <= since for outage in look.outages}
+    recent = [{outage.what for outage in look.outages} for look in rounds if look.at >= since]
+    lasting = {what for what in old if sum(what in broken for broken in recent) > len(recent) / 2}
+    return bool(lasting.intersection(*({outage.what for outage in unnamed(look)} for look in rounds[-2:])))
 
 
 def _has_grown(rounds: Sequence[Round]) -> bool:

@@ -53,6 +53,8 @@ class World:
             )
         except subprocess.TimeoutExpired as error:
             raise CommandError(f"{Path(command[0]).name} has not ended in {timeout:.0f} s") from error
+        # Ctrl-C ends the command too, which is no outage.
+        self.pause(0)
         if done.returncode not in codes:
             raise CommandError(" ".join(done.stderr.split())[-300:])
         return done.stdout

@@ -47,7 +47,10 @@ _UNIT = {
     "unit": ["tests/unit"],
     "property": ["tests/property"],
 }
-_CLUSTER = {"cluster": ["tests/lab/cluster/test_kubectl.py", "tests/lab/cluster/test_faults.py"]}
+_CLUSTER = {
+    "cluster": ["tests/lab/cluster/test_kubectl.py", "tests/lab/cluster/test_faults.py"],
+    "outcomes": ["tests/fault/outcomes"],
+}
 # These mostly wait for fake pods, so two halves run side by side.
 _COMPOSE = sorted(str(file.relative_to(ROOT)) for file in ROOT.glob("tests/integration/control/test_compose_*.py"))
 _INTEGRATION = {
@@ -79,8 +82,8 @@ _SLOW = {
 _CORE = ("guides", "tutorial", "upgrades", "volume-backups", "browser")
 # The parts that mostly wait begin early, so that no core is idle at the end.
 _QUICK_ORDER = (
-    *("compose-1", "compose-2", "unit-kybern", "unit-node", "cluster", "store", "integration", "control-plane"),
-    *("unit", "property"),
+    *("compose-1", "compose-2", "unit-kybern", "unit-node", "cluster", "outcomes", "store", "integration"),
+    *("control-plane", "unit", "property"),
 )
 _PATHS = _UNIT | _CLUSTER | _INTEGRATION | _SLOW
 # Sets have the same order in every run, so that tests on virtual time are repeatable.

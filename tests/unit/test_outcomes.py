@@ -65,7 +65,7 @@ def test_an_outage_that_begins_late_has_its_own_90_seconds() -> None:
     ],
 )
 def test_findings_must_name_every_outage(findings: list[Finding], verdict: Verdict) -> None:
-    second = 2 if verdict is Verdict.NAMED else 90
+    second = 16 if verdict is Verdict.NAMED else 90
     assert first_verdict(lambda _: [SITE, DB], lambda _: findings) == (verdict, second)
 
 

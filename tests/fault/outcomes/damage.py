@@ -72,16 +72,24 @@ def process_fault(world: World, random: Random) -> Iterator[Fault]:
         yield Fault(f"{name} {way}", host)
 
 
+def lasting_processes(world: World, host: str = "") -> Iterator[tuple[Process, str]]:
+    """The processes of a host or of the whole lab, oldest first, each with its program or Python module."""
+    members = processes.of_host(world.lab.names, host) if host else processes.of_lab(world.lab.names)
+    for process in sorted(members, key=lambda process: process.start):
+        with contextlib.suppress(OSError):
+            words = Path(f"/proc/{process.pid}/cmdline").read_text(errors="replace").split("\0")
+            program = Path(f"/proc/{process.pid}/comm").read_text().strip()
+            if process.age > _MIN_AGE:
+                yield process, words[words.index("-m") + 1] if "-m" in words else program
+
+
 def _processes(world: World) -> Iterator[tuple[str, tuple[str, Process]]]:
     """All that run outside containers. Those of one program are numbered by age."""
     for host in world.lab.hosts:
         programs = []
-        for process in sorted(processes.of_host(world.lab.names, host), key=lambda process: process.start):
+        for process, program in lasting_processes(world, host):
             with contextlib.suppress(OSError):
-                proc = Path(f"/proc/{process.pid}")
-                if process.age > _MIN_AGE and world.lab.names.cgroup(host) not in (proc / "cgroup").read_text():
-                    words = (proc / "cmdline").read_text().split("\0")
-                    program = words[words.index("-m") + 1] if "-m" in words else (proc / "comm").read_text().strip()
+                if world.lab.names.cgroup(host) not in Path(f"/proc/{process.pid}/cgroup").read_text():
                     programs.append(program)
                     yield f"{host}: process {programs.count(program)} of {program}", (host, process)
 
@@ -201,7 +209,7 @@ def _links_and_routes(world: World, host: str) -> Iterator[tuple[str, str]]:
             commands += [f"ip link delete {link}", f"ip link set {link} down"]
             commands += [f"ip address delete {address} dev {link}" for address in addresses if "." in address]
     routes = world.on(host, "ip", "route").splitlines()
-    commands += [f"ip route delete {route.split()[0]}" for route in routes if not route.startswith("default")]
+    commands += [f"ip route delete {route.partition(' proto ')[0]}" for route in routes if "default" not in route]
     ours, untouched = (world.on(one, "sysctl", "--ignore", "net").splitlines() for one in (host, "m1"))
     switched_on = [line.split()[0] for line in ours if line.endswith(" = 1") and f"{line[:-1]}0" in untouched]
     commands += [f"sysctl {name}=0" for name in switched_on]

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from random import Random
 
 from lab.errors import LabError
-from lab.host import processes
 from tests.fault.outcomes import configurations, damage
 from tests.fault.outcomes.prober import CommandError
 from tests.fault.outcomes.verdict import LIMIT, Round, Verdict, judge, judge_recovery, piling_up, unnamed
@@ -47,7 +47,7 @@ def kind_of(seed: int) -> str:
 
 
 def play(world: World, seed: int) -> Result:
-    """Raises CommandError, LabError or OSError if the fault cannot be made."""
+    """Raises LabError if the fault cannot be made."""
     random, result = Random(seed), None
     try:
         with KINDS[random.choice(_CHANCES)](world, random) as fault:
@@ -56,7 +56,7 @@ def play(world: World, seed: int) -> Result:
         _recover(world, fault.host, result)
     except (CommandError, LabError, OSError) as error:
         if result is None:
-            raise
+            raise LabError(f"the fault of seed {seed} cannot be made: {error}") from error
         result.lines.append(f"the undo fails: {error}")
     return result
 
@@ -68,7 +68,8 @@ def _result(seed: int, fault: damage.Fault, rounds: list[Round]) -> Result:
     lines += [f"finding: {finding.text}" for finding in last.findings]
     if last.at >= LIMIT:
         lines += [
-            f"{thing} pile up: from {rounds[0].counts[thing]} to {last.counts[thing]}" for thing in piling_up(rounds)
+            f"{thing} pile up: from {rounds[0].counts.get(thing, 0)} to {last.counts[thing]}"
+            for thing in piling_up(rounds)
         ]
     # Each drawn workload is a cause of its own.
     naming = max((sum(finding.names(outage) for finding in last.findings) for outage in last.outages), default=0)
@@ -117,7 +118,8 @@ def _watch(world: World, host: str, *, changing: bool, recovering: bool = False)
         outages = prober.outages(changing=changing)
         if bool(outages) != recovering and (at - read_at >= _STATUS_INTERVAL or at >= LIMIT):
             findings, read_at = world.findings(), at
-        counts = {"pods": prober.pod_count, "processes": len(processes.of_lab(world.lab.names))}
+        counts = Counter(f"processes of {program}" for _, program in damage.lasting_processes(world))
+        counts["pods"] = prober.pod_count
         rounds.append(Round(at, outages, findings, counts))
         yield rounds
         world.pause(_ROUND_INTERVAL)

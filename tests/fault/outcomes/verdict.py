@@ -81,10 +81,8 @@ def judge(rounds: Sequence[Round]) -> Verdict | None:
         return Verdict.SILENT
     if last.at >= LIMIT and piling_up(rounds):
         return Verdict.PILES_UP
-    if unnamed(last) or (last.at < LIMIT and _has_grown(rounds)):
-        return None
     if last.outages:
-        return Verdict.NAMED
+        return Verdict.NAMED if not unnamed(last) and (last.at >= LIMIT or _is_steady(rounds)) else None
     # One good round may be luck, or lie between two crashes.
     return None if rounds[-2].outages else Verdict.WORKS
 
@@ -121,9 +119,8 @@ def _silent(rounds: Sequence[Round]) -> bool:
     return bool(lasting.intersection(*({outage.what for outage in unnamed(look)} for look in rounds[-2:])))
 
 
-def _has_grown(rounds: Sequence[Round]) -> bool:
-    """Whether a count has lately reached a new height. Only a fault that has lasted that long can show it."""
+def _is_steady(rounds: Sequence[Round]) -> bool:
+    """Whether no count has reached a new height for a while."""
     last = rounds[-1]
-    earlier = [look for look in rounds if look.at <= last.at - _STEADY]
-    highs = {thing: max((look.counts.get(thing, 0) for look in earlier), default=n) for thing, n in last.counts.items()}
-    return any(count > highs[thing] for thing, count in last.counts.items())
+    earlier = [look.counts for look in rounds if look.at <= last.at - _STEADY]
+    return all(any(count <= counts.get(thing, 0) for counts in earlier) for thing, count in last.counts.items())

@@ -49,6 +49,8 @@ jobs:
           - login
           - alerts
           - quiet-alerts
+          - outcomes
+          - quiet-outcomes
           - churn
           - starved
           - databases

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, get_type_hints
 
 import msgspec
 import yaml
@@ -41,7 +41,9 @@ _LABELS = sorted(
     for name, value in vars(wellknown).items()
     if isinstance(value, str) and "kubernetes.io/" in value and ("LABEL" in name or "ROLE" in name)
 )
-_LOAD = "import sys, pathlib, kybern.config.loading as l, kybern.config.models as m; l.load(pathlib.Path(sys.argv[1]), m.NodeConfig)"  # noqa: E501
+_LOAD = """import pathlib, sys
+from kybern.config import loading, models
+loading.load(pathlib.Path(sys.argv[1]), models.NodeConfig)"""
 _POD, _CONTAINER = "io.k8s.api.core.v1.PodSpec", "io.k8s.api.core.v1.Container"
 
 
@@ -154,9 +156,10 @@ def settings_fault(world: World, random: Random) -> Iterator[Fault]:
     file = world.lab.etc(host) / "node.yaml"
     before, draft = file.read_text(), file.with_name("draft.yaml")
     usual = yaml.safe_load(before)
-    fields = [field for field in msgspec.structs.fields(NodeConfig) if field.name not in {"name", *_LEFT_ALONE}]
-    types, schemas = msgspec.json.schema_components([field.type for field in fields])
-    properties = {f.name: schema | {"default": usual.get(f.name)} for f, schema in zip(fields, types, strict=True)}
+    hints = get_type_hints(NodeConfig, include_extras=True)
+    names = sorted(set(hints) - {"name", *_LEFT_ALONE})
+    types, schemas = msgspec.json.schema_components([hints[name] for name in names])
+    properties = {name: schema | {"default": usual.get(name)} for name, schema in zip(names, types, strict=True)}
     drawer = Drawer(random, schemas, world.lab.subnet.gateway)
     settings: Document = {}
     for _ in range(random.randint(1, 3)):

@@ -63,6 +63,7 @@ _SCOPE_GLOBAL = 0
 _SCOPE_LINK = 253
 _SCOPE_HOST = 254
 _UNICAST = 1
+_KERNEL = 2
 _STATIC = 4
 # A dump of links without the statistics (RTEXT_FILTER_SKIP_STATS).
 _SKIP_STATISTICS = ("IFLA_EXT_MASK", 8)
@@ -229,6 +230,7 @@ class Links:
         self._netlink.run(
             *(self._address(RTM_NEWADDR, index, a, scope) for a, scope in desired.items() if a not in present),
             *(self._address(RTM_DELADDR, index, a, _SCOPE_GLOBAL) for a in stale),
+            _bridge_route(index, gateway),
         )
 
     def _adopt(self, bridge: int) -> None:
@@ -447,3 +449,11 @@ def hardware_address() -> str:
             raise
     address: str = read(ifinfmsg, data).get_attr("IFLA_ADDRESS") or ""
     return address
+
+
+def _bridge_route(index: int, gateway: IPv4Interface) -> Request:
+    """The kernel makes this route with the bridge's address, but not again once something has deleted it."""
+    fields = {"family": socket.AF_INET, "dst_len": gateway.network.prefixlen, "table": _MAIN_TABLE, "type": _UNICAST}
+    attributes = [("RTA_DST", str(gateway.network[0])), ("RTA_OIF", index), ("RTA_PREFSRC", str(gateway.ip))]
+    route = message(rtmsg, fields | {"proto": _KERNEL, "scope": _SCOPE_LINK}, attributes)
+    return Request("routing to the node's pods", RTM_NEWROUTE, route, EXCLUSIVE, frozenset({errno.EEXIST}))

@@ -186,6 +186,14 @@ def test_a_bridge_that_somebody_deleted_comes_back_with_its_pods(network: Lab) -
     retry(lambda: "10.96.0.10" in n1.ns.run("ip", "addr", "show", "kyb0"))
 
 
+def test_the_route_to_a_nodes_own_pods_comes_back(network: Lab) -> None:
+    n1 = network.nodes[0]
+    network.pod("a", n1)
+    before = n1.ns.run("ip", "route", "show", "dev", "kyb0", "proto", "kernel")
+    n1.ns.run("ip", "route", "del", before.split()[0], "dev", "kyb0")
+    retry(lambda: n1.ns.run("ip", "route", "show", "dev", "kyb0", "proto", "kernel") == before)
+
+
 def test_a_network_that_is_right_is_left_alone(network: Lab) -> None:
     n1 = network.nodes[0]
     network.pod("a", n1)

@@ -87,6 +87,8 @@ STORE_MEMBER_DOWN = _reason("StoreMemberDown", REBOOT_MAY_CURE, HIDES_OTHER_FAUL
 STORE_MEMBER_CUT_OFF = _reason("StoreMemberCutOff", REBOOT_MAY_CURE, ABOUT_STORE)
 # A master has begun to join and has no vote.
 STORE_LEARNER = _reason("StoreLearner", ABOUT_STORE)
+# The store answers a master, but most requests take more than half a second.
+STORE_SLOW = _reason("StoreSlow", ABOUT_STORE)
 # A member's disk has less than 15 % and less than 10 GiB free.
 STORE_DISK_FILLING = _reason("StoreDiskFilling", ABOUT_STORE)
 # A member's disk is full, or is read-only, fails or hangs.

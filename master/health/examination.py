@@ -183,7 +183,9 @@ def _standstill(
     is_stuck = verdict.state is State.WAITING or (is_short and verdict.state is State.BROKEN)
     # The advice to roll back is given for any rollout that waits.
     told = [finding for finding in verdict.findings if finding.reason != reasons.ROLLOUT_STUCK]
-    if not is_stuck or not subject.suspect.is_overdue(world.now) or any(f.reason in reasons.INTENDED for f in told):
+    # A gate is meant to be lifted, and a workload cannot tell one whose controller is gone.
+    excuses = reasons.INTENDED - ({reasons.SCHEDULING_GATED} if is_short else set())
+    if not is_stuck or not subject.suspect.is_overdue(world.now) or any(f.reason in excuses for f in told):
         return
     links = (link.object for link in verdict.chain if link.object.kind == "Pod")
     pods = [pod for about in links if (pod := world.get(PODS, Pod, about.name, about.namespace)) is not None]

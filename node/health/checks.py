@@ -24,7 +24,7 @@ from node.health.directories import StrayDirectoryCheck
 from node.health.disks import DiskCheck
 from node.health.growth import GrowthCheck
 from node.health.masters import MasterCheck
-from node.health.pod_network import PodNetworkCheck
+from node.health.pod_network import PodNetworkCheck, switched_off
 from node.health.shared import SharedResourceCheck
 from node.health.trash import TrashCheck, shortages
 from node.health.volumes import VolumeCheck
@@ -110,6 +110,8 @@ def checks_of(
             Check("routing of Services", partial(visits.of_services, stack.informers), 30, after=35),
             Check("firewall", partial(firewall.look, stack.proxy_ports, stack.load_balancers), 30),
         ]
+    elif not isinstance(config.runtime, FakeRuntime):
+        checks.append(Check("network", switched_off, 300))
     return checks
 
 

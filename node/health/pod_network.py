@@ -149,6 +149,13 @@ def with_firewalld_step(finding: Finding, settings: NetworkSettings) -> Finding:
     return replace(finding, next=on_node("make firewalld trust the pods", allow))
 
 
+async def switched_off() -> list[Finding]:
+    """Return the finding of a node that runs real pods without the pod network, which nothing could probe."""
+    cause = "The node's pods reach no other pod, Service or name server, because its node.yaml has `network: false`."
+    step = on_node("remove that line, and restart the agent", "sudo systemctl restart kybern-node")
+    return [Finding(reasons.POD_NETWORK_BROKEN, cause, step)]
+
+
 class PodNetworkCheck:
     """The health check that probes the cluster DNS and other nodes' pod networks from this node's pods.
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from kybern.client.store import Put, StoreClient, StoreRefusedError, StoreUnavailableError, prefix_end
 from kybern.clock import until_tick
+from master.apiserver.bootstrap.store_latency import StoreLatency
 from master.storage import keys
 
 log = logging.getLogger(__name__)
@@ -34,16 +35,21 @@ class MasterLease:
         self._key = keys.MASTERS + name.encode()
         self._address = address.encode()
         self._lease = 0
+        self._latency = StoreLatency(name)
 
     async def run(self) -> None:
         """Renew until cancelled, then take the key away."""
+        now = asyncio.get_running_loop().time
         try:
             while True:
+                began = now()
                 try:
                     await self._renew()
                 except (StoreUnavailableError, StoreRefusedError) as error:
                     log.warning("cannot renew this master's registration: %s", error)
                     self._lease = 0
+                else:
+                    self._latency.add(now() - began)
                 await asyncio.sleep(until_tick(RENEW_INTERVAL))
         finally:
             await self._leave()

@@ -168,3 +168,15 @@ async def test_a_workload_whose_volume_is_being_restored_waits_on_purpose(monkey
         await cluster.client.create(resources.DEPLOYMENTS, document, NAMESPACE)
         await asyncio.sleep(80)
         assert await cluster.found() == []
+
+
+@virtual
+async def test_a_scheduling_gate_that_nobody_lifts_is_named():
+    async with checked() as cluster:
+        document = deployment("web", 1, "app")
+        document["spec"]["template"]["spec"]["schedulingGates"] = [{"name": "approval"}]
+        await cluster.client.create(resources.DEPLOYMENTS, document, NAMESPACE)
+        await asyncio.sleep(80)
+        [finding] = await cluster.monitor.findings()
+        assert (finding.reason, finding.object) == (reasons.OVERDUE, WEB)
+        assert "approval" in finding.cause

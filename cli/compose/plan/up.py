@@ -118,6 +118,9 @@ def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp])
         return bool(demands.changed_workloads)
     changed = {name for name, step in demands.steps.items() if step.changes} - goal.converted.rehashed
     changed -= {*demands.repeated, *(name for name, step in demands.steps.items() if step.action is Action.RUN_AGAIN)}
+    # `start` is no deploy, so neither is an `up` that only starts a service again.
+    stopped = changed.intersection(name_of(each) for each in goal.state.workloads if is_stopped(each))
+    changed -= {name for name in stopped if not demands.steps[name].replaces_pods}
     changed -= {name_of(each) for each in goal.converted.shared if _only_switches_maintenance(each, goal.state)}
     current = goal.state.history.current
     is_edited = any(name not in stamps or stamps[name].source != old.source for name, old in current.stamps.items())

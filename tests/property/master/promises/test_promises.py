@@ -34,3 +34,8 @@ def test_no_history_breaks_a_promise(seeds):
 def test_a_rare_history_keeps_the_promises(seed):
     judge, story = play(seed, has_team=False)
     assert not judge.violations, story
+
+
+def test_maintenance_is_no_deploy_even_if_it_starts_a_service_that_has_exited():
+    judge, story = play(3584)
+    assert not judge.violations, story

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from kybern import reasons
 from kybern.findings import Finding, Next, Ref
-from kybern.linux import ETIMEDOUT, describe_errno
+from kybern.linux import ETIME, ETIMEDOUT, describe_errno
 
 
 def describe_failure(error: int) -> str:
     """Return a few words for the number of a connection's error."""
-    return "no answer" if error == ETIMEDOUT else describe_errno(error).lower()
+    return "no answer" if error in (ETIME, ETIMEDOUT) else describe_errno(error).lower()
 
 
 def silent_proxy(error: int, node: str = "") -> Finding:

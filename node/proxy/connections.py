@@ -49,7 +49,7 @@ async def try_endpoints(
 ) -> pb.ConnectResponse:
     """Connect to the endpoints at once. Those that have left the Service meanwhile are not reported."""
     chosen = _spread(endpoints())
-    errors = await asyncio.gather(*(connect(target, as_proxy=as_proxy) for _, target in chosen))
+    errors = await asyncio.gather(*((_ask_backend if as_proxy else connect)(target) for _, target in chosen))
     current = endpoints()
     response = pb.ConnectResponse(ports=list(current))
     for (name, target), error in zip(chosen, errors, strict=True):
@@ -71,38 +71,51 @@ def _spread(endpoints: Endpoints) -> list[tuple[str, Target]]:
 
 
 async def visit(proxy: Target) -> int:
-    """Send the proxy a request, and return the number of the error, or 0.
+    """Send the proxy a request, and return the number of the error, or 0."""
+    return await _request(proxy, f"GET {HEALTH_PATH}", os.getegid())
+
+
+async def _ask_backend(target: Target) -> int:
+    """Send a site's pod a request as the proxy. It is about the server as a whole, so no page's code runs for it."""
+    return await _request(target, "OPTIONS *", PROXY_GROUP)
+
+
+async def _request(target: Target, line: str, group: int) -> int:
+    """The number of the error, which is ETIME if there is a connection and no answer. Any answer gives 0.
 
     A connection alone proves nothing, because the kernel accepts it for a program that hangs.
     """
-    request = f"GET {HEALTH_PATH} HTTP/1.0\r\n\r\n".encode()
-    family = socket.AF_INET if proxy.address.version == 4 else socket.AF_INET6
-    loop = asyncio.get_running_loop()
+    loop, is_connected = asyncio.get_running_loop(), False
     try:
-        with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as connection:
+        with _in_group(group):
+            connection = _socket_for(target)
+        with connection:
             async with asyncio.timeout(CONNECT_TIMEOUT):
-                await loop.sock_connect(connection, (str(proxy.address), proxy.port))
-                await loop.sock_sendall(connection, request)
+                await loop.sock_connect(connection, (str(target.address), target.port))
+                is_connected = True
+                await loop.sock_sendall(connection, f"{line} HTTP/1.0\r\n\r\n".encode())
                 await loop.sock_recv(connection, 4096)
-    except ConnectionResetError:
-        # That is its answer if it expects the PROXY protocol from this address.
+    except (ConnectionResetError, BrokenPipeError):
+        # That is the answer of a program that expects TLS or the PROXY protocol.
         pass
     except OSError as error:
-        return error.errno or errno.ETIMEDOUT
+        return error.errno or (errno.ETIME if is_connected else errno.ETIMEDOUT)
     return 0
 
 
-async def connect(target: Target, *, as_proxy: bool = False) -> int:
+def _socket_for(target: Target) -> socket.socket:
+    family = socket.AF_INET if target.address.version == 4 else socket.AF_INET6
+    return socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+
+
+async def connect(target: Target) -> int:
     """The number of the error, or 0.
 
     The last packet of the handshake is delayed, and a reset takes its place. So the program usually does not see the
     connection: MySQL would ban a host after a hundred that end without a word, and others would log each.
     """
-    family = socket.AF_INET if target.address.version == 4 else socket.AF_INET6
     try:
-        with _in_group(PROXY_GROUP if as_proxy else os.getegid()):
-            connection = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        with connection:
+        with _socket_for(target) as connection:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             async with asyncio.timeout(CONNECT_TIMEOUT):

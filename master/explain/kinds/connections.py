@@ -21,7 +21,7 @@ from kybern.explain.connections import describe_failure, silent_proxy
 from kybern.explain.model import Diagnosis, State, broken
 from kybern.findings import Finding, Next
 from kybern.formatting import kubectl, several
-from kybern.linux import ECONNREFUSED
+from kybern.linux import ECONNREFUSED, ETIME
 from kybern.struct import replace
 from master.explain.cluster_state import AnyObject, ClusterState, Connections
 from master.explain.kinds.admitting import Guest, admit, closed_to_visitors
@@ -164,9 +164,18 @@ def _finding(world: ClusterState, way: _Way, evidence: Evidence, failed: Sequenc
         step = admit(world, service, names[0], first.port, guest)
         return Finding(reason, f"{_policies_keep(names)} {who} from {target}.", step)
     place = f", on node {pod.spec.node_name}" if pod else ""
+    if first.error == ETIME:
+        cause = f"The program at {target}{place}, takes connections but has not answered a request in time."
+        step = Next(
+            "See whether it hangs or is overloaded", kubectl(service.namespace, "describe", f"service/{service.name}")
+        )
+        return Finding(reason, cause, Next(step.text, kubectl(pod.namespace, "logs", pod.name)) if pod else step)
     cause = f"There is no connection for {who} to {target}{place}: {describe_failure(first.error)}."
     if pod is not None and first.error == ECONNREFUSED and all(each.error for each in evidence.attempts):
         return Finding(reason, cause, Next("See where its program listens", kubectl(pod.namespace, "logs", pod.name)))
+    if pod is not None and any(each.node == pod.spec.node_name for each in alike):
+        line = kubectl(pod.namespace, "delete", "pod", pod.name)
+        return Finding(reason, cause, Next("Its own node does not reach it either, so replace the pod", line))
     text = f"Look for a firewall or a missing route between node {first.node} and {first.address}. On that node"
     return Finding(reason, cause, Next(text, "ip route", first.node))
 

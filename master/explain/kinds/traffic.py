@@ -30,7 +30,7 @@ from master.explain.kinds.services import (
 # Fewer requests say too little about a site.
 MIN_REQUESTS = 20
 # Seconds for which requests must have failed, so that the gap of a restart is no finding.
-MIN_DURATION = 120
+MIN_DURATION = 60
 # Seconds that the latest requests are taken from, and that pods get after they have become ready.
 _LATELY = 60
 # So many good requests without an error among them end an outage.

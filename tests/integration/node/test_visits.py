@@ -27,7 +27,7 @@ def hung(monkeypatch: pytest.MonkeyPatch) -> Iterator[Target]:
 
 
 async def test_a_proxy_that_accepts_connections_and_answers_no_request_is_silent(hung: Target) -> None:
-    assert await connections.visit(hung) == errno.ETIMEDOUT
+    assert await connections.visit(hung) == errno.ETIME
     (finding,) = await visits.of_proxy(lambda: hung)
     assert finding.reason == "IngressProxySilent"
 

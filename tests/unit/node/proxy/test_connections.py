@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import errno
 import socket
 from collections.abc import Sequence
@@ -48,3 +50,13 @@ async def test_a_large_service_is_sampled(endpoints: int, tried: int) -> None:
     with socket.create_server((str(LOOPBACK), 0)) as server:
         port = server.getsockname()[1]
         assert len(await errors_at(*(Target(LOOPBACK + n, port) for n in range(endpoints)))) == tried
+
+
+async def test_a_sites_pod_must_answer_a_request_and_any_answer_will_do(monkeypatch) -> None:
+    monkeypatch.setattr("node.proxy.connections.CONNECT_TIMEOUT", 0.5)
+    answering = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1")
+    with socket.create_server(("127.0.0.1", 0)) as hung, contextlib.closing(answering):
+        ports = hung.getsockname()[1], answering.sockets[0].getsockname()[1]
+        targets = [Target(IPv4Address("127.0.0.1"), port) for port in ports]
+        response = await try_endpoints(lambda: {"http": targets}, no_policies, as_proxy=True)
+    assert {each.port: each.error for each in response.attempts} == dict(zip(ports, (errno.ETIME, 0), strict=True))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -24,10 +25,26 @@ class Unfinished:
     renewed: datetime | None
     while_held: Finding | None
     once_abandoned: Finding | None
+    namespace: str
+
+    def is_at_work(self, now: datetime) -> bool:
+        """Whether a command is changing the project now."""
+        return self.renewed is not None and deploys.is_fresh(self.renewed, now)
 
     def at(self, now: datetime) -> Finding | None:
         """The finding at this time."""
-        return self.while_held if self.renewed and deploys.is_fresh(self.renewed, now) else self.once_abandoned
+        return self.while_held if self.is_at_work(now) else self.once_abandoned
+
+
+def joined(found: Iterable[Finding], journals: Collection[Unfinished], now: datetime) -> list[Finding]:
+    """Add the findings of the journals. A deploy makes its Services first, so those may lack their pods until its end."""
+    at_work = {journal.namespace for journal in journals if journal.is_at_work(now)}
+
+    def is_early(finding: Finding) -> bool:
+        about = finding.object
+        return finding.reason == reasons.SELECTOR_MATCHES_NONE and about is not None and about.namespace in at_work
+
+    return [*(each for each in found if not is_early(each)), *filter(None, (each.at(now) for each in journals))]
 
 
 def unfinished(entry: Entry) -> Unfinished | None:
@@ -41,7 +58,7 @@ def unfinished(entry: Entry) -> Unfinished | None:
         for deploy in (journal.unfinished, journal.abandoned().unfinished)
     )
     renewed = journal.holder.renewed if journal.holder else None
-    return Unfinished(renewed, held, abandoned) if held or abandoned else None
+    return Unfinished(renewed, held, abandoned, entry.namespace) if held or abandoned else None
 
 
 def _finding(deploy: Deploy, project: str, namespace: str) -> Finding:

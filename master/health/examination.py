@@ -18,9 +18,9 @@ from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.policies import NetworkPolicy
 from kybern.explain.model import Diagnosis, State, fine
-from kybern.findings import Finding, Next, Ref, Severity, merged
+from kybern.findings import Finding, Identity, Next, Ref, Severity, merged
 from kybern.formatting import command_line, kubectl, printable, ref, sentence
-from kybern.sites import Site
+from kybern.sites import API_VERSIONS, Site
 from kybern.struct import replace
 from master.explain.cluster_state import AnyObject, ClusterState, Connections, Ports
 from master.explain.dispatch import diagnose, with_events
@@ -79,6 +79,8 @@ class Result:
     pod: Ref | None = None
     ports: Ports | None = None
     doubts: tuple[Doubt, ...] = ()
+    # The faults of Services by which the examined site is down.
+    downed_by: tuple[Identity, ...] = ()
 
 
 def examine(world: ClusterState, subject: Subject) -> Result:
@@ -115,6 +117,7 @@ def examine(world: ClusterState, subject: Subject) -> Result:
                 about.kind in _MINOR_KINDS
                 or finding.reason in reasons.MINOR
                 or (isinstance(found, Pod) and found.finished and not subject.suspect.rejected)
+                or (finding.reason == reasons.READINESS_PROBE_FAILS and _has_all_ready(world, where))
             )
             # A stuck pod of a StatefulSet blocks its replacement, which needs the same name.
             blocks = is_pod and where.kind == "StatefulSet" and finding.reason == reasons.FINALIZER_HOLDS
@@ -130,7 +133,11 @@ def examine(world: ClusterState, subject: Subject) -> Result:
         step = Next("Check that node's version and agent", "kubectl get nodes")
         own.append(Finding(reasons.CONNECTIONS_UNCHECKED, cause, step, subject.ref, severity=Severity.WARNING))
     doubts = _doubts(world, Site(subject.resource.kind, subject.namespace, subject.name, found.uid), asked)
-    return Result(tuple(own), where, tuple(foreign), subject.ref if is_pod else None, ports, doubts)
+    of_services = (f for f in findings if f.object is not None and f.object.kind == "Service")
+    downed_by = tuple(
+        f.key for f in of_services if subject.resource.kind in API_VERSIONS and f.severity is Severity.CRITICAL
+    )
+    return Result(tuple(own), where, tuple(foreign), subject.ref if is_pod else None, ports, doubts, downed_by)
 
 
 def _doubts(world: ClusterState, site: Site, asked: Sequence[Connections]) -> tuple[Doubt, ...]:
@@ -201,6 +208,14 @@ def _standstill(
         step = Next("See its events", kubectl(subject.namespace, "describe", str(verdict.chain[-1].object)))
     severity = Severity.CRITICAL if is_short and not _has_ready_pod(world, subject, where) else Severity.WARNING
     yield Finding(reasons.OVERDUE, cause, step, where, severity=severity)
+
+
+def _has_all_ready(world: ClusterState, where: Ref) -> bool:
+    """Whether a workload is a Deployment whose old pods stand in for the new ones that are not ready yet."""
+    above = (
+        world.get(resources.DEPLOYMENTS, AnyObject, where.name, where.namespace) if where.kind == "Deployment" else None
+    )
+    return above is not None and int(above.found.get("readyReplicas") or 0) >= int(above.wanted.get("replicas", 1)) > 0
 
 
 def _has_ready_pod(world: ClusterState, subject: Subject, where: Ref) -> bool:
@@ -285,6 +300,9 @@ def joined(results: Sequence[Result]) -> Iterator[Finding]:
     for result in results:
         for about in result.suffers_from if result.workload is not None else ():
             sufferers.setdefault(about, []).append(result.workload or about)
+    needed = {key for result in results for key in result.downed_by}
     for finding in merged(finding for result in results for finding in result.findings):
         further = [ref for about in (finding.object, *finding.affected) for ref in sufferers.get(about, ())]
-        yield replace(finding, affected=(*finding.affected, *further)) if further else finding
+        # The fault of a Service is a warning only as long as nobody is known to need it.
+        severity = Severity.CRITICAL if finding.key in needed else finding.severity
+        yield replace(finding, affected=(*finding.affected, *further), severity=severity) if further else finding

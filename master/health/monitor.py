@@ -279,7 +279,9 @@ class HealthMonitor:
         outcome, differing = await asyncio.gather(
             self._objects.check(down, ready_since, self.agents), self._check_node_settings(facts)
         )
-        outcome.findings += [*differing, *await self._backups.get(), *self._expiring_users(), *await self._cut_off()]
+        outcome.findings += [*differing, *await self._backups.get(), *self._expiring_users()]
+        await self._journals.refresh(self._server.cacher.of(resources.CONFIG_MAPS).entries)
+        outcome.findings = deploys.joined(outcome.findings, self._journals.kept.values(), self._clock.now())
         outcome.findings += await self._drains.findings([node.name for node in facts if node.cordoned and node.ready])
         outcome.findings += await self._lost_volumes({node.name for node in facts})
         for kind, digest in self._webhooks.items():
@@ -295,12 +297,6 @@ class HealthMonitor:
             if entry is not None and (finding := backups.lost_without_backup(decode(entry.raw, AnyObject), node)):
                 found.append(finding)
         return found
-
-    async def _cut_off(self) -> list[Finding]:
-        """Return a warning for each Compose project that a command has left half changed."""
-        await self._journals.refresh(self._server.cacher.of(resources.CONFIG_MAPS).entries)
-        now = self._clock.now()
-        return [finding for journal in self._journals.kept.values() if (finding := journal.at(now))]
 
     def _expiring_users(self) -> list[Finding]:
         """Return a warning for each user whose kubeconfig is about to expire."""

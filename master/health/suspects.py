@@ -27,8 +27,10 @@ from kybern.api.printers.pods import summarize
 from kybern.api.records.compose import finished_pods
 from kybern.api.records.compose.restart_requests import RESTARTED
 from kybern.api.resources import Resource
-from kybern.api.types import ContainerStatus, Pod
+from kybern.api.syntax.counts import parse_count
+from kybern.api.types import Container, ContainerStatus, Pod
 from kybern.api.types.base import Condition, Object, ObjectMeta, OwnerReference, View, decode
+from kybern.api.wellknown import ANNOTATION_START_PERIOD
 
 # The grace period after a change, during which anything that is missing may still appear.
 SETTLE = timedelta(seconds=20)
@@ -145,6 +147,9 @@ def of_pod(raw: bytes, now: datetime) -> Suspect | None:
     times = _times_of_pod(pod, now)
     if times is None:
         return None
+    if _has_just_started(pod) and not pod.deleting:
+        # Only the last change of its status tells when that was.
+        times = max(times[0], decode(raw, _Stamped).metadata.status_changed(now) + SETTLE), *times[1:]
     scheduled = pod.condition("PodScheduled")
     symptoms = f"{summarize(pod).reason} {pod.ready} {scheduled.message if scheduled is not None else ''}"
     unready = not (pod.ready or pod.finished or pod.deleting)
@@ -202,14 +207,31 @@ def _recovery_time(status: ContainerStatus) -> timedelta | None:
 def _starting(pod: Pod) -> Iterator[tuple[datetime | None, timedelta]]:
     """For each running container that is not ready: when it started, and how long its probes may fail."""
     statuses = {s.name: s for s in (*pod.status.init_container_statuses, *pod.status.container_statuses)}
+    start_period = parse_count(pod.metadata.annotations.get(ANNOTATION_START_PERIOD, ""))
     for spec in (*pod.spec.init_containers, *pod.spec.containers):
         status = statuses.get(spec.name)
         if status is None or status.state.running is None or status.ready:
             continue
         seconds = spec.readiness_probe.initial_delay_seconds if spec.readiness_probe is not None else 0
-        if (probe := spec.startup_probe) is not None and not status.started and not status.restart_count:
-            seconds += probe.initial_delay_seconds + probe.failure_threshold * probe.period_seconds
+        if not status.restart_count:
+            # An init container can have no probe, so it gets the time of the containers that wait for it.
+            is_init = spec in pod.spec.init_containers and spec.restart_policy != "Always"
+            starting = pod.spec.containers if is_init else () if status.started else (spec,)
+            seconds += max([start_period, *map(_startup_seconds, starting)])
         yield status.state.running.started_at, SLOW_START + timedelta(seconds=min(seconds, 86_400))
+
+
+def _startup_seconds(spec: Container) -> int:
+    probe = spec.startup_probe
+    return 0 if probe is None else probe.initial_delay_seconds + probe.failure_threshold * probe.period_seconds
+
+
+def _has_just_started(pod: Pod) -> bool:
+    """Whether a container has passed its startup probe, and may not have had a readiness probe since."""
+    probed = {spec.name for spec in pod.spec.containers if spec.startup_probe is not None}
+    return any(
+        s.name in probed and s.started and not s.ready and not s.restart_count for s in pod.status.container_statuses
+    )
 
 
 class _Conversion(View):
@@ -258,6 +280,12 @@ class _Metadata(ObjectMeta):
         """Return when the object's status was last changed."""
         times = (write.time for write in self.managed_fields if write.subresource == "status" and write.time)
         return min(max(times, default=self.creation_timestamp or now), now)
+
+
+class _Stamped(View):
+    """A view of any object that has only its metadata."""
+
+    metadata: _Metadata
 
 
 class Outline(Object):

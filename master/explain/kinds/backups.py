@@ -425,5 +425,7 @@ def _of_upkeep(tended: Mapping[str, MaintenanceRecord]) -> Iterator[Finding]:
         cause = (
             f"The maintenance of the backups of {several(failing)} fails: {sentence(tended[failing[0]].error, 400)}."
         )
-        step = Next("Fix the error; the maintenance is tried again every ten minutes", "kybern backup list")
+        step = Next(
+            "Fix the error; the maintenance is tried again by itself, a check after a day", "kybern backup list"
+        )
         yield Finding(reasons.BACKUP_UPKEEP_FAILED, cause, step, CLUSTER, severity=Severity.WARNING)

@@ -162,7 +162,10 @@ def _or_move(uncordon: Next, pod: Pod, claims: Sequence[str], nodes: Sequence[No
         return uncordon
     target = next((n.name for n in nodes if matches_node_affinity(pod, n) and _hindrance(pod, n) is None), "NODE")
     moves = [f"`kybern volume move {argument(claim)} -n {pod.namespace} --to {target}`" for claim in claims]
-    return replace(uncordon, text=f"If the node is to be retired, run {several(moves)}. Otherwise uncordon it")
+    return replace(
+        uncordon,
+        text=f"If the node is to be retired, run {several(moves)}, which needs a backup destination. Otherwise uncordon it",
+    )
 
 
 def _nodes_of(volume: AnyObject, nodes: Sequence[Node]) -> list[str]:

@@ -26,6 +26,8 @@ _LEFT_ALONE = frozenset(
     {"hostPID", "hostIPC", "hostPath", "privileged", "capabilities", "procMount", "imagePullPolicy", "host"}
     | {"nfs", "iscsi", "cephfs", "rbd", "fc", "glusterfs", "gitRepo", "quobyte", "scaleIO", "reference"}
     | {"address", "agent_address", "masters", "tls", "data_dir", "runtime", "cluster", "kubelet_dir", "static_pods"}
+    # This setting on one node takes the sites off all others, as it should.
+    | {"ingress"}
 )
 # Two of three draws go to the fields that most manifests set.
 _POPULAR = frozenset({"readinessProbe", "livenessProbe", "resources", "securityContext", "nodeSelector", "volumes"})

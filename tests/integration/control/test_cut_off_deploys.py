@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from kybern.api.records.compose.deploys import Command, Deploy, Holder, Journal, Result, name_for
-from kybern.api.resources import CONFIG_MAPS
+from kybern.api.resources import CONFIG_MAPS, SERVICES
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.struct import replace
 from tests.integration.control.findings import TENANT, checked, editor
@@ -78,3 +78,18 @@ async def test_the_named_command_says_that_it_hands_over_another_projects_data(o
         await asyncio.sleep(4)
         (finding,) = await cluster.monitor.findings()
         assert (option in finding.next.command, "typed it yourself" in finding.next.text) == (True, True)
+
+
+@virtual
+async def test_a_service_may_lack_its_pods_only_while_a_deploy_is_at_work():
+    async with checked() as cluster:
+        spec = {"selector": {"app": "later"}, "ports": [{"port": 80}]}
+        await cluster.client.create(SERVICES, {"metadata": {"name": "web"}, "spec": spec}, NAMESPACE)
+        await cluster.client.create(CONFIG_MAPS, config_map({}), NAMESPACE)
+        for _ in range(15):
+            now = cluster.world.clock.now()
+            journal = Journal(Holder("1", "anna", "laptop", "up", now), (Deploy(1, now, "anna", UP, Result.RUNNING),))
+            await cluster.client.patch(CONFIG_MAPS, name_for("shop"), config_map(journal.data), NAMESPACE)
+            assert await cluster.watch(4) == {()}
+        await asyncio.sleep(45)
+        assert "SelectorMatchesNone service/web" in await cluster.found()

@@ -433,3 +433,19 @@ async def test_a_ready_node_that_takes_up_no_pods_is_not_healthy():
             await asyncio.sleep(seconds)
             finding = (await cluster.why(resources.NODES, "n1")).finding
             assert (finding and finding.reason) == reason
+
+
+@virtual
+async def test_the_fault_of_a_service_is_critical_if_it_takes_a_site_down():
+    async with checked() as cluster:
+        await cluster.deploy(replicas=1)
+        for name in ("needed", "spare"):
+            await cluster.client.create(resources.SERVICES, service(name, "web", 81), NAMESPACE)
+        other = {"metadata": {"name": "other"}, "spec": {"controller": "example.org/other"}}
+        await cluster.client.create(resources.INGRESS_CLASSES, other)
+        spec = {"ingressClassName": "other", "defaultBackend": {"service": {"name": "needed", "port": {"number": 81}}}}
+        await cluster.client.create(resources.INGRESSES, {"metadata": {"name": "site"}, "spec": spec}, NAMESPACE)
+        await asyncio.sleep(55)
+        await cluster.watch(12)
+        found = {str(each.object): each.severity for each in await cluster.monitor.findings()}
+        assert found == {"service/needed": "Critical", "service/spare": "Warning"}

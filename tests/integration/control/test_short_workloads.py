@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import msgspec
 import pytest
 
 from kybern import reasons
@@ -17,8 +19,10 @@ from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
 from kybern.api.types import Pod
 from kybern.api.types.base import decode
 from kybern.client.events import WARNING, EventRecorder
+from kybern.clock import rfc3339
 from kybern.findings import Finding, Next, Severity
 from master.explain.kinds import backups
+from master.health import suspects
 from node.agent.admission import Rejection
 from tests.background import background
 from tests.integration.control.findings import WEB, Checked, checked
@@ -180,3 +184,69 @@ async def test_a_scheduling_gate_that_nobody_lifts_is_named():
         [finding] = await cluster.monitor.findings()
         assert (finding.reason, finding.object) == (reasons.OVERDUE, WEB)
         assert "approval" in finding.cause
+
+
+PROBE = {"exec": {"command": ["true"]}, "periodSeconds": 10, "failureThreshold": 30}
+RUNNING = {"state": {"running": {"startedAt": "2026-01-01T00:00:00Z"}}, "ready": False}
+
+
+@pytest.mark.parametrize(
+    ("annotations", "probes", "status", "seconds"),
+    [
+        ({}, {}, {"containerStatuses": [{"name": "app", **RUNNING}]}, 45),
+        ({"compose.kybern.io/start-period": "180"}, {}, {"containerStatuses": [{"name": "app", **RUNNING}]}, 225),
+        ({"compose.kybern.io/start-period": "x"}, {}, {"containerStatuses": [{"name": "app", **RUNNING}]}, 45),
+        (
+            {},
+            {"startupProbe": PROBE},
+            {"initContainerStatuses": [{"name": "migrate", "started": True, **RUNNING}]},
+            345,
+        ),
+        ({}, {"startupProbe": PROBE}, {"containerStatuses": [{"name": "app", "started": True, **RUNNING}]}, 150),
+    ],
+)
+def test_a_slow_start_gets_the_time_that_its_author_has_asked_for(annotations, probes, status, seconds):
+    created = datetime(2026, 1, 1, tzinfo=UTC)
+    written = [{"subresource": "status", "time": created + timedelta(seconds=130)}]
+    metadata = {"name": "p", "creationTimestamp": created, "annotations": annotations, "managedFields": written}
+    spec = {"initContainers": [{"name": "migrate"}], "containers": [{"name": "app", **probes}]}
+    raw = msgspec.json.encode({"metadata": metadata, "spec": spec, "status": status})
+    suspect = suspects.of_pod(raw, created + timedelta(hours=1))
+    assert suspect is not None
+    assert suspect.start == created + timedelta(seconds=seconds)
+
+
+@pytest.mark.parametrize(("first", "severity"), [("app", Severity.WARNING), ("slow", Severity.CRITICAL)])
+@virtual
+async def test_a_new_pod_that_is_not_ready_is_critical_only_if_no_old_one_stands_in(first, severity):
+    async with checked() as cluster:
+        agents, sync = cluster.world.agents, cluster.world.agents._sync_pod
+
+        async def never_ready(pod: Pod) -> None:
+            if pod.spec.containers[0].image != "slow":
+                await sync(pod)
+            elif not pod.status.container_statuses:
+                running = {"running": {"startedAt": rfc3339(cluster.world.clock.now())}}
+                statuses = [{"name": pod.spec.containers[0].name, "state": running, "started": True, "image": "slow"}]
+                status = {"status": {"phase": "Running", "containerStatuses": statuses}}
+                await cluster.client.patch(resources.PODS, pod.name, status, NAMESPACE, subresource="status")
+                about = {"kind": "Pod", "name": pod.name, "namespace": NAMESPACE, "uid": pod.uid}
+                about["fieldPath"] = f"spec.containers{{{pod.spec.containers[0].name}}}"
+                event = {
+                    "metadata": {"name": pod.name},
+                    "involvedObject": about,
+                    "type": WARNING,
+                    "reason": "Unhealthy",
+                }
+                await cluster.client.create(resources.EVENTS, event, NAMESPACE)
+
+        agents._sync_pod = never_ready  # type: ignore[method-assign]
+        for image in (first, "slow"):
+            document = deployment("web", 1, image)
+            document["spec"]["template"]["spec"]["containers"][0]["readinessProbe"] = PROBE
+            if cluster.world.pods(app="web"):
+                await cluster.client.patch(resources.DEPLOYMENTS, "web", document, NAMESPACE)
+            else:
+                await cluster.client.create(resources.DEPLOYMENTS, document, NAMESPACE)
+            await asyncio.sleep(55)
+        assert [(f.reason, f.severity) for f in await cluster.monitor.findings()] == [("ReadinessProbeFails", severity)]

@@ -37,7 +37,7 @@ class Unfinished:
 
 
 def joined(found: Iterable[Finding], journals: Collection[Unfinished], now: datetime) -> list[Finding]:
-    """Add the findings of the journals. A deploy makes its Services first, so those may lack their pods until its end."""
+    """Add the findings of the journals. A deploy makes its Services first, so those may lack pods until its end."""
     at_work = {journal.namespace for journal in journals if journal.is_at_work(now)}
 
     def is_early(finding: Finding) -> bool:

@@ -19,7 +19,7 @@ from kybern.api.types.base import Object
 from kybern.api.types.policies import NetworkPolicy
 from kybern.explain.model import Diagnosis, State, fine
 from kybern.findings import Finding, Identity, Next, Ref, Severity, merged
-from kybern.formatting import command_line, kubectl, printable, ref, sentence
+from kybern.formatting import argument, command_line, kubectl, printable, ref, sentence
 from kybern.sites import API_VERSIONS, Site
 from kybern.struct import replace
 from master.explain.cluster_state import AnyObject, ClusterState, Connections, Ports
@@ -194,6 +194,9 @@ def _standstill(
     excuses = reasons.INTENDED - ({reasons.SCHEDULING_GATED} if is_short else set())
     if not is_stuck or not subject.suspect.is_overdue(world.now) or any(f.reason in excuses for f in told):
         return
+    # The deletion of a namespace begins with its pods, and has a finding of its own if it is stuck.
+    if is_short and (above := world.get(resources.NAMESPACES, AnyObject, subject.namespace)) and above.deleting:
+        return
     links = (link.object for link in verdict.chain if link.object.kind == "Pod")
     pods = [pod for about in links if (pod := world.get(PODS, Pod, about.name, about.namespace)) is not None]
     # Somebody has asked for a restore or a move, which takes as long as its data needs.
@@ -205,7 +208,7 @@ def _standstill(
         cause, step = f"{stuck}: {state}. {known.cause}", known.next
     else:
         cause = f"{stuck}, and no cause is known: {state}.{_last_error(world, [found, *pods])}"
-        step = Next("See its events", kubectl(subject.namespace, "describe", str(verdict.chain[-1].object)))
+        step = Next("See its events", kubectl(subject.namespace, "describe", argument(str(verdict.chain[-1].object))))
     severity = Severity.CRITICAL if is_short and not _has_ready_pod(world, subject, where) else Severity.WARNING
     yield Finding(reasons.OVERDUE, cause, step, where, severity=severity)
 

@@ -37,13 +37,15 @@ class Shortages:
 
     def update(self, suspects: Iterable[Suspect], ready_since: Mapping[str, datetime], now: datetime) -> None:
         """Take in all suspects, and the time since which each node is ready."""
-        pods, shortages = defaultdict(list), []
+        pods, shortages, idle = defaultdict(list), [], set()
         for suspect in suspects:
             if suspect.shortage is not None:
                 shortages.append(suspect.shortage)
+            elif suspect.idle:
+                idle.add(suspect.uid)
             elif suspect.owner is not None and (suspect.unready or suspect.leaving):
                 pods[suspect.owner.uid].append(suspect)
-        self._pods, self._short, self._ready_since = pods, {each.uid for each in shortages}, ready_since
+        self._pods, self._short, self._ready_since = pods, idle | {each.uid for each in shortages}, ready_since
         # Between checks that lie far apart, the workload may have been ready.
         lasting = {shortage: outage for shortage, outage in self._outages.items() if now - outage.seen < STANDSTILL}
         self._outages = {each: lasting.get(each) or _Outage(now, now) for each in shortages if not each.ready}

@@ -78,7 +78,9 @@ class Suspect:
     # Whether it is a pod that is being deleted, or one that its node has rejected and that its owner replaces.
     leaving: bool = False
     rejected: bool = False
-    # A pod's uid.
+    # Whether it is a Job that should run and has no active pod.
+    idle: bool = False
+    # The uid of a pod or of such a Job.
     uid: str = ""
     shortage: Shortage | None = None
     # The creation time of a CronJob's finished Job. Only the latest finished Job is examined.
@@ -348,7 +350,7 @@ def _job(job: Outline, now: datetime) -> Suspect | None:
     if job.holds("Complete"):
         return Suspect(now, end=created, owner=owner, finished_run=created) if scheduled else None
     idle = not job.spec.suspend and bytes(job.status.active) in (b"", b"0")
-    return Suspect(_grace_period_end(job.metadata, now), owner=owner) if idle else None
+    return Suspect(_grace_period_end(job.metadata, now), owner=owner, idle=True, uid=job.uid) if idle else None
 
 
 def _claim(claim: Outline, now: datetime) -> Suspect | None:

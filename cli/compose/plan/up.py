@@ -47,6 +47,7 @@ from cli.compose.plan.guards.demands import Demands, check_goal
 from cli.compose.plan.objects import await_start, change_objects, last_wait, remove_unused_copies
 from cli.compose.plan.sequence import Operations
 from cli.compose.releases.versions import short, versions_of
+from cli.shared.writers import is_stopped
 
 
 def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Sequence[str] = ()) -> Plan:

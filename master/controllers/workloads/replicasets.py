@@ -104,6 +104,9 @@ def pause(owner: ReplicaSet, owned: Collection[Pod], now: datetime) -> float:
     pinned = pods.pinned(owner.spec.template)
     lost = (p for p in owned if p.rejected or (pinned and (p.status.phase == "Failed" or pods.disrupted(p))))
     ages = [_age(p, now) for p in lost if not _is_long_rejected(p, now)]
+    # So would that of a pod that is evicted for its own use of the disk.
+    evicted = (_age(p, now) for p in owned if p.status.reason == "Evicted" and not pinned)
+    ages += [age for age in evicted if age < _REJECTION_MEMORY.total_seconds()]
     if not ages:
         return 0.0
     missing = max(1, owner.spec.replicas - len(_counted(owned)))

@@ -161,11 +161,9 @@ def _or_move(uncordon: Next, pod: Pod, claims: Sequence[str], nodes: Sequence[No
     if not claims:
         return uncordon
     target = next((n.name for n in nodes if matches_node_affinity(pod, n) and _hindrance(pod, n) is None), "NODE")
-    moves = [f"`kybern volume move {argument(claim)} -n {pod.namespace} --to {target}`" for claim in claims]
-    return replace(
-        uncordon,
-        text=f"If the node is to be retired, run {several(moves)}, which needs a backup destination. Otherwise uncordon it",
-    )
+    moves = [f"`kybern volume move {argument(claim)} -n {pod.namespace} --to {argument(target)}`" for claim in claims]
+    text = f"If the node is to be retired, run {several(moves)}, which needs a backup destination"
+    return replace(uncordon, text=f"{text}. Otherwise uncordon it")
 
 
 def _nodes_of(volume: AnyObject, nodes: Sequence[Node]) -> list[str]:

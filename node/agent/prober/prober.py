@@ -137,7 +137,7 @@ class NetworkProber(Prober):
         try:
             async with asyncio.timeout(seconds):
                 if hook.exec is not None:
-                    return await self._exec(container_id, hook.exec.command, seconds)
+                    return await self._exec(container_id, hook.exec.command, seconds, is_hook=True)
                 origin = (await self._origin(container_id))[0] if _names_host(hook) else None
                 if hook.http_get is not None:
                     return await self._http(hook.http_get, spec, address, origin)
@@ -158,9 +158,9 @@ class NetworkProber(Prober):
             return False
         return True
 
-    async def _exec(self, container_id: str, command: tuple[str, ...], timeout: float) -> ProbeResult:
+    async def _exec(self, container_id: str, command: tuple[str, ...], timeout: float, *, is_hook: bool = False) -> ProbeResult:
         try:
-            result = await self._runtime.exec_sync(container_id, command, timeout)
+            result = await self._runtime.exec_sync(container_id, command, timeout, is_hook=is_hook)
         except ContainerRuntimeError as failure:
             return ProbeResult(False, str(failure), unknown=failure.unavailable)
         output = result.output[:_MAX_OUTPUT].decode(errors="replace")

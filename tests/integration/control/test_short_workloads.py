@@ -14,6 +14,7 @@ import pytest
 from kybern import reasons
 from kybern.api import resources
 from kybern.api.kinds.apps import DAEMON_SETS, STATEFUL_SETS
+from kybern.api.kinds.batch import JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
 from kybern.api.types import Pod
@@ -250,3 +251,45 @@ async def test_a_new_pod_that_is_not_ready_is_critical_only_if_no_old_one_stands
                 await cluster.client.create(resources.DEPLOYMENTS, document, NAMESPACE)
             await asyncio.sleep(55)
         assert [(f.reason, f.severity) for f in await cluster.monitor.findings()] == [("ReadinessProbeFails", severity)]
+
+
+@virtual
+async def test_a_job_whose_pods_are_rejected_is_named_before_it_gives_up():
+    async with with_stuck_images() as cluster:
+        pod = {"restartPolicy": "Never", "containers": [{"name": "main", "image": "unfit"}]}
+        await cluster.client.create(
+            JOBS, {"metadata": {"name": "once"}, "spec": {"template": {"spec": pod}}}, NAMESPACE
+        )
+        await asyncio.sleep(80)
+        assert await cluster.found() == ["SysctlForbidden job/once"]
+
+
+@virtual
+async def test_the_workloads_of_a_namespace_that_is_being_deleted_are_not_overdue():
+    async with checked() as cluster:
+        await cluster.client.create(resources.NAMESPACES, {"metadata": {"name": "old"}})
+        await asyncio.sleep(2)
+        for name in ("quick", "slow"):
+            document = deployment(name, 1, "app")
+            document["metadata"]["namespace"] = "old"
+            document["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 200 * (name == "slow")
+            await cluster.client.create(resources.DEPLOYMENTS, document, "old")
+        await asyncio.sleep(10)
+        cluster.world.agents.stop = 200
+        await cluster.client.delete(resources.NAMESPACES, "old")
+        await asyncio.sleep(80)
+        assert await cluster.found() == []
+
+
+@virtual
+async def test_pods_that_are_evicted_at_once_are_replaced_ever_more_slowly():
+    async with checked() as cluster:
+
+        async def evict(pod: Pod) -> None:
+            if not pod.finished:
+                status = {"status": {"phase": "Failed", "reason": "Evicted"}}
+                await cluster.client.patch(resources.PODS, pod.name, status, NAMESPACE, subresource="status")
+
+        cluster.world.agents._sync_pod = evict  # type: ignore[method-assign]
+        await create(cluster, resources.DEPLOYMENTS, "app")
+        assert 3 < await created_pods(cluster, 60) < 10

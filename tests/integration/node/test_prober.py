@@ -180,7 +180,7 @@ async def test_a_command_gets_the_probes_timeout(monkeypatch: pytest.MonkeyPatch
 
 
 async def test_a_hidden_health_check_runs_in_an_image_without_a_shell(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def exec_sync(container_id: str, command: tuple[str, ...], timeout: float) -> ExecResult:
+    async def exec_sync(container_id: str, command: tuple[str, ...], timeout: float, **_: object) -> ExecResult:
         ran.append(list(command))
         return ExecResult(126, b'exec: "/bin/sh": no such file') if command[0] == "/bin/sh" else ExecResult(0, b"")
 

@@ -73,18 +73,31 @@ def write(root: Path, files: Mapping[str, FileEntry], *, any_mode: bool = False)
     return True
 
 
-def repair(root: Path, files: Mapping[str, FileEntry], *, any_mode: bool = False) -> bool:
-    """As `write`, for files that were written before. It mends them in place if it can, for mounts with a subPath."""
+def repair(root: Path, files: Mapping[str, FileEntry], *, any_mode: bool = False) -> None:
+    """As `write`, for files that were written before, but it mends them in place if it can.
+
+    A new directory would take mounts away from running containers: those with a subPath, and those of other volumes
+    inside this one. So further files stay too, since they may be mount points.
+    """
     if (present := current(root)) is not None:
-        for name, entry in files.items():
-            with suppress(OSError), open_regular(root, f"{present.name}/{name}", os.O_RDWR) as file:
-                if file.read(len(entry.data) + 1) != entry.data:
-                    file.seek(0)
-                    file.write(entry.data)
-                    file.truncate()
-                if not any_mode:
-                    os.fchmod(file.fileno(), entry.mode)
-    return write(root, files, any_mode=any_mode)
+        with suppress(OSError, VolumeError):
+            for name, entry in files.items():
+                _mend(root, PurePosixPath(present.name, name), entry, any_mode=any_mode)
+            _link(root, files)
+            return
+    write(root, files, any_mode=any_mode)
+
+
+def _mend(root: Path, path: PurePosixPath, entry: FileEntry, *, any_mode: bool) -> None:
+    with sub_path.opened(root, str(path.parent)) as folder, suppress(FileExistsError):
+        _write_file(below(folder, FileName(path.name)), entry)
+    with open_regular(root, str(path), os.O_RDWR) as file:
+        if file.read(len(entry.data) + 1) != entry.data:
+            file.seek(0)
+            file.write(entry.data)
+            file.truncate()
+        if not any_mode:
+            os.fchmod(file.fileno(), entry.mode)
 
 
 def current(root: Path) -> Path | None:

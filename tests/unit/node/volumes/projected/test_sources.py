@@ -308,3 +308,24 @@ async def test_tokens_are_replaced_when_the_nodes_ca_file_is_written(tmp_path: P
         atomic_file.write(ca, b"the same")
         for _ in range(2):
             assert (await collector.collect(pod, pod.spec.volumes[0], FileOwner()))["token"].data == expected
+
+
+def test_a_repair_keeps_the_folders_that_hold_a_containers_mounts(disk: Disk) -> None:
+    disk.sources.config["c"] = {"data": {"a": "1", "b": "2"}}
+    items = [{"key": "a", "path": "a"}, {"key": "b", "path": "conf.d/b"}]
+    volume = {"name": "c", "configMap": {"name": "c", "items": items}}
+    root = disk.set_up(volume)["c"]
+    folder = (root / "conf.d").resolve()
+    # The runtime makes these mount points for other volumes.
+    (root / "tls").mkdir()
+    (folder / "password").touch()
+    for damage in (lambda: None, (folder / "b").unlink, (root / "a").unlink):
+        damage()
+        disk.refresh(volume)
+        assert (root / "conf.d").resolve() == folder
+        assert tree(root) == {"a": "1", "conf.d/b": "2", "conf.d/password": ""}
+    (folder / "b").unlink()
+    (folder / "b").mkdir()
+    (root / "a").resolve().unlink()
+    disk.refresh(volume)
+    assert tree(root) == {"a": "1", "conf.d/b": "2"}

@@ -21,9 +21,10 @@ from kybern.backups.restic import OPEN_TIMEOUT, SSH_SAYS, Restic
 from kybern.pb.v1 import node_agent_pb2 as pb
 
 _UNREADABLE_SNAPSHOT = re.compile(r"^error: failed to load snapshot ([0-9a-f]+)", re.MULTILINE)
+_NOT_LISTED = re.compile(r"^pack (\w+): does not exist", re.MULTILINE)
 _KINDS = {
     "files with data are damaged": r"^restic repair packs ",
-    "files with data are missing": r"^pack \w+: does not exist",
+    "files with data are missing": _NOT_LISTED.pattern,
     "the index is damaged": r"^error: error loading index",
     "snapshot files are damaged": _UNREADABLE_SNAPSHOT.pattern,
 }
@@ -32,10 +33,12 @@ _KINDS = {
 _LACKING = ("error for tree ", " ", "The repository is damaged", "Fatal: repository contains errors", SSH_SAYS)
 # restic has given up reading a file, or has read it only at the second attempt.
 _NOT_READ = re.compile(
-    r"^(?:Load\(.*?\) failed: |check successful on second attempt, original error )(.*)", re.MULTILINE
+    r"^(?:Load\((?:<data/(\w+)>)?.*?\) failed: |check successful on second attempt, original error )(.*)", re.MULTILINE
 )
 # The reasons for that which lie in the file: it is gone, it is cut short, or its disk cannot read it.
-_OF_THE_FILE = ("no such file", "does not exist", "too short", "too-short", "range", "input/output error")
+_OF_THE_FILE = re.compile(
+    r"no such file|(file|key) does not exist|too[ -]short|range|input/output error", re.IGNORECASE
+)
 _MAX_LINE_LENGTH = 300
 # A repair may need two rounds, because restic checks nothing else while the index is damaged.
 _ROUNDS = 2
@@ -57,8 +60,11 @@ def summarize(errors: str) -> str:
 
 def failed_download(errors: str) -> str:
     """Return why `restic check` could not get a file that may well be sound, or "" if it got all. Pure."""
-    reasons: list[str] = _NOT_READ.findall(errors)
-    return next((each for each in reasons if not any(words in each.lower() for words in _OF_THE_FILE)), "")
+    # Providers differ in their words for a missing file. restic shows the first ten digits of its name.
+    missing = {name[:10] for name in _NOT_LISTED.findall(errors)}
+    reasons: list[str] = [reason for pack, reason in _NOT_READ.findall(errors) if pack not in missing]
+    # Only the last part of a reason counts, because the others quote paths and URLs.
+    return next((each for each in reasons if not _OF_THE_FILE.search(each.rpartition(": ")[2])), "")
 
 
 async def check(restic: Restic, share: str = "") -> pb.VolumeResponse:

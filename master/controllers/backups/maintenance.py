@@ -129,6 +129,12 @@ def _next_sample(record: MaintenanceRecord, check_schedule: str, now: datetime) 
     return max(due, began + _DAY) if began is not None and last < began <= now else due
 
 
+def _awaits_check(record: MaintenanceRecord, check_schedule: str, now: datetime) -> bool:
+    """Return whether the record's error is that of a check which has begun to read, and another one is scheduled."""
+    is_cut_short = record.check_began is not None and record.check_began != record.checked
+    return is_cut_short and record.error.startswith("check: ") and _next_sample(record, check_schedule, now) is not None
+
+
 def _can_expire(left: Orphaned) -> bool:
     """Return whether a deleted namespace has backups that may expire, which they do only if all are this cluster's."""
     return bool(left.backups) and not left.foreign
@@ -417,7 +423,10 @@ class Maintenance:
     async def _run_and_record(self, name: str, task: Task) -> str:
         """Run a maintenance task, record its outcome, and return a message for the user."""
         settings, now = self._backups.settings, self._controller.clock.now()
-        record = _replace(self._record(name, settings.destination), failed=None, error="")
+        record = _replace(self._record(name, settings.destination), failed=None)
+        # A check whose downloads fail waits a day, in which the success of another task must not hide that.
+        if task in ("sample", "check", "repair") or not _awaits_check(record, settings.check_schedule, now):
+            record = _replace(record, error="")
         if task == "tidy":
             self._backups.untidy.discard(name)
         try:

@@ -434,3 +434,25 @@ async def test_a_check_whose_downloads_fail_finds_no_damage_and_waits_a_day(rig,
     assert len([step for step in rig.steps(Step.CHECK) if step.repository.location.endswith(NAMESPACE)]) == 1
     assert not (await rig.run("backup")).warnings
     assert reasons(rig) == ["BackupUpkeepFailed"]
+
+
+@with_database
+async def test_a_retention_run_does_not_hide_a_check_that_keeps_failing(rig, monkeypatch):
+    await rig.run("backup")
+    do, broken = FakeRepository.do, [True]
+
+    def refuse(self, request):
+        if request.step == Step.CHECK and broken and request.repository.location.endswith(NAMESPACE):
+            raise BackupError("a download has failed")
+        return do(self, request)
+
+    monkeypatch.setattr(FakeRepository, "do", refuse)
+    configure(rig, check_schedule="@every 1h")
+    assert (await ask(rig, "check", NAMESPACE)).failed
+    configure(rig, keep_daily=9)
+    await asyncio.sleep(schedule.RETRY_INTERVAL.total_seconds() + 60)
+    assert "/9/" in backup_state.records(state(rig), backup_state.REPOSITORY, MaintenanceRecord)[NAMESPACE].policy
+    assert reasons(rig) == ["BackupUpkeepFailed"]
+    broken.clear()
+    await ask(rig, "check", NAMESPACE)
+    assert not reasons(rig)

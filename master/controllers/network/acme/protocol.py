@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import math
 import ssl
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
@@ -184,20 +185,26 @@ async def open_account(settings: Acme, key: bytes) -> AsyncIterator[Account]:
         yield Account(directory, functools.partial(_Connection, key, ca_file, account))
 
 
-async def renewal_times(settings: Acme, chains: Mapping[str, bytes]) -> dict[str, float]:
-    """When the CA wants each host's certificate renewed. A host for which it has no advice is left out.
+async def renewal_times(settings: Acme, chains: Mapping[str, bytes]) -> tuple[dict[str, float], AcmeError | None]:
+    """When the CA wants each host's certificate renewed, and the failure that has ended the questions, if any.
 
-    Raises:
-        AcmeError: when the CA cannot be reached, or refuses.
+    A host for which the CA has no advice, or at which it has failed, gets infinity. One that was not asked is left out.
     """
+    times: dict[str, float] = {}
     with _trusted(settings) as ca_file:
         # These requests are not signed, so they need no account.
         connection = _Connection(keys.new_key(), ca_file)
         with connection.network.session:
-            directory = await connection.call(client.ClientV2.get_directory, settings.directory, connection.network)
-            api = client.ClientV2(directory, connection.network)
-            times = {host: await connection.call(_renewal_time, api, chain) for host, chain in chains.items()}
-    return {host: time.timestamp() for host, time in times.items() if time is not None}
+            try:
+                directory = await connection.call(client.ClientV2.get_directory, settings.directory, connection.network)
+                api = client.ClientV2(directory, connection.network)
+                for host, chain in chains.items():
+                    times[host] = math.inf
+                    if (time := await connection.call(_renewal_time, api, chain)) is not None:
+                        times[host] = time.timestamp()
+            except AcmeError as error:
+                return times, error
+    return times, None
 
 
 def _renewal_time(api: client.ClientV2, chain: bytes) -> datetime | None:

@@ -34,18 +34,17 @@ class RenewalInfo:
             return {}
         unasked = [host for host in self._unasked if host in hosts] or sorted(hosts)
         chains = {host: await self._chain_of(host) for host in unasked[:_AT_ONCE]}
-        try:
-            times = await _ask(settings, chains) if chains else {}
-        except AcmeError as error:
+        times, error = await _ask(settings, chains) if chains else ({}, None)
+        # A host at which the CA has failed waits for the next round, or it could hold up the others for ever.
+        self._unasked = [host for host in unasked if host not in times]
+        if error is not None:
             log.warning("no renewal information from %s: %s", settings.directory, error)
-            self._unasked, self.next_time = unasked, now + _RETRY_INTERVAL
-            return {}
-        self._unasked = unasked[_AT_ONCE:]
-        self.next_time = now if self._unasked else now + _INTERVAL
+        pause = 0.0 if error is None else _RETRY_INTERVAL
+        self.next_time = now + (pause if self._unasked else _INTERVAL)
         return {host: time for host, time in times.items() if time < now + _INTERVAL}
 
 
-async def _ask(settings: Acme, chains: dict[str, bytes]) -> dict[str, float]:
+async def _ask(settings: Acme, chains: dict[str, bytes]) -> tuple[dict[str, float], AcmeError | None]:
     await asyncio.to_thread(importlib.import_module, f"{__package__}.protocol")
     from master.controllers.network.acme import protocol  # noqa: PLC0415 - not loaded while unused
 

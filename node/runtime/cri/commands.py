@@ -59,15 +59,15 @@ class Commands:
 
     async def _exec_directly(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult | None:
         """None if the container's shim does not allow that."""
-        closes = cri_config.CLOSES_EXEC_PIPES in (await self._statuses.last(container_id)).labels
-        pipes = partial(self._exec_pipes.closing, container_id) if closes else None
         try:
             async with asyncio.timeout(timeout + REQUEST_TIMEOUT):
-                process = await self._execs.start(container_id, command, ProcessOptions(), pipes)
+                process = await self._execs.start(container_id, command, ProcessOptions(), None)
         except TimeoutError as error:
             raise unavailable_error(f"at {self._client.endpoint} has not answered in time") from error
         if process is None:
             return None
+        # Otherwise each daemon that a probe leaves behind would keep two of the agent's descriptors.
+        process.close_pipes_at_exit()
         await process.close_stdin()
         return await finish(process, container_id, timeout, process.host_pid)
 

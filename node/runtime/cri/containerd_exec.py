@@ -27,6 +27,8 @@ from node.runtime.interface import ContainerRuntimeError, ExecResult, Output, Pr
 from node.runtime.rpc.client import CriClient, ignore_not_found
 
 _OPEN_INTERVAL = 0.005
+# Most commands leave nothing behind, and their pipes are closed within these seconds of their exit.
+_CLOSE_DELAY = 0.25
 _MAX_OUTPUT_BYTES = 64 * 1024
 
 
@@ -120,6 +122,17 @@ class Exec(ProcessStream):
             await asyncio.sleep(_OPEN_INTERVAL)
         self._input = fifo
         await self._release_stdin()
+
+    def close_pipes_at_exit(self) -> None:
+        """End the output soon after the command, as Docker does, even if a daemon of it holds the pipes open."""
+
+        async def delete() -> None:
+            await self.exit_code()
+            await asyncio.sleep(_CLOSE_DELAY)
+            await containerd_api.delete_process(self._client, *self._ids)
+
+        task = spawn(delete(), name="containerd-exec-pipes", expected=(ContainerRuntimeError,))
+        self._resources.push_async_callback(stop, task, expected=(ContainerRuntimeError,))
 
     async def host_pid(self) -> int:
         """The command's process, as the shim sees it."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -267,3 +268,19 @@ async def test_a_timeout_kills_all_processes_of_a_command_and_no_others(
         hanging.cancel()
     await asyncio.gather(hanging, return_exceptions=True)
     await eventually_async(are_gone, "only the container's other processes are left")
+
+
+async def test_a_command_that_leaves_a_daemon_ends_and_leaves_no_descriptor_open(pods: Pods) -> None:
+    container = await pods.start("exec sleep 1000")
+
+    def fifos() -> list[str]:
+        targets = (os.path.realpath(path) for path in Path("/proc/self/fd").iterdir())
+        return [target for target in targets if target.endswith("/stdout (deleted)")]
+
+    # The daemon holds the command's output open, and is not found at a time limit.
+    command = ["sh", "-c", "setsid sleep 2000 & echo started; exit 3"]
+    await asyncio.gather(pods.runtime.exec_sync(container, command, 0.5), return_exceptions=True)
+    await eventually_async(lambda: not fifos(), "the FIFOs are closed")
+    result = await pods.runtime.exec_sync(container, command, TIMEOUT)
+    assert (result.exit_code, result.output) == (3, b"started\n")
+    assert b"sleep 2000" in (await pods.runtime.exec_sync(container, ["ps", "-o", "args"], TIMEOUT)).output

@@ -539,8 +539,10 @@ class Runtime(Protocol):
         """Remove an image that no container uses."""
         ...
 
-    async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
-        """Run a command to its end.
+    async def exec_sync(
+        self, container_id: str, command: Sequence[str], timeout: float, *, is_hook: bool = False
+    ) -> ExecResult:
+        """Run a command to its end. With `is_hook`, a script takes no further step when it is killed.
 
         Raises:
             ContainerRuntimeError: with the reason `Timeout` when that takes too long. The command is killed then, with

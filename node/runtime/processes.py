@@ -70,11 +70,11 @@ def generations(leader: int, table: Iterable[processes.Process]) -> list[list[in
     return found
 
 
-def kill_command(pid: int, container_id: str) -> None:
+def kill_command(pid: int, container_id: str, *, at_once: bool) -> None:
     """Kill a command of a container with all that it has started. Runtimes give each command a session. Blocks.
 
     Children go first, so that their parents collect them. An orphan would stay as a zombie in most containers, whose
-    main process collects none.
+    main process collects none. But a script then runs on for a moment, which `at_once` prevents at the cost of zombies.
     """
     patience = time.monotonic() + _TOTAL_REAP_TIMEOUT
 
@@ -95,5 +95,6 @@ def kill_command(pid: int, container_id: str) -> None:
         while stopped:
             children = send(stopped.pop(), signal.SIGKILL)
             wait_while(children, lambda child: child.state != "Z")
-            send(stopped[-1] if stopped else (), signal.SIGCONT)
-            wait_while(children, lambda _: True)
+            if not at_once:
+                send(stopped[-1] if stopped else (), signal.SIGCONT)
+                wait_while(children, lambda _: True)

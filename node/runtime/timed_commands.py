@@ -36,7 +36,12 @@ class TimedCommands:
 
 
 async def finish(
-    process: ProcessStream, container_id: str, timeout: float | None, pid: Callable[[], Awaitable[int]]
+    process: ProcessStream,
+    container_id: str,
+    timeout: float | None,
+    pid: Callable[[], Awaitable[int]],
+    *,
+    is_hook: bool,
 ) -> ExecResult:
     """Read a command to its end, and close it. `pid` gives its process on the host, or 0.
 
@@ -51,7 +56,9 @@ async def finish(
             return ExecResult(await process.exit_code(), bytes(kept))
     except (TimeoutError, asyncio.CancelledError) as error:
         if leader := await pid():
-            await asyncio.to_thread(kill_command, leader, container_id)
+            # At the agent's end, any command may be a hook that is half done.
+            at_once = is_hook or isinstance(error, asyncio.CancelledError)
+            await asyncio.to_thread(kill_command, leader, container_id, at_once=at_once)
         if isinstance(error, TimeoutError):
             raise ContainerRuntimeError(f"the command has not ended after {timeout:g} s", reason="Timeout") from None
         raise

@@ -43,12 +43,14 @@ class Commands:
         """See `DockerLike`."""
         return await self._execs.run(container_id, command, options, partial(self._exec_pipes.closing, container_id))
 
-    async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
+    async def exec_sync(
+        self, container_id: str, command: Sequence[str], timeout: float, *, is_hook: bool = False
+    ) -> ExecResult:
         """See `Runtime.exec_sync`."""
         try:
             result = None
             if await self._is_containerd() and is_member(await self._statuses.pid(container_id), container_id):
-                result = await self._timed.run(self._exec_directly(container_id, command, timeout))
+                result = await self._timed.run(self._exec_directly(container_id, command, timeout, is_hook))
             return result or await self._exec_by_cri(container_id, command, timeout)
         except ContainerRuntimeError as failure:
             if failure.unavailable or failure.reason == "Timeout":
@@ -57,7 +59,9 @@ class Commands:
             await self._statuses.running(container_id)
             return ExecResult(_CANNOT_RUN, str(failure).encode())
 
-    async def _exec_directly(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult | None:
+    async def _exec_directly(
+        self, container_id: str, command: Sequence[str], timeout: float, is_hook: bool
+    ) -> ExecResult | None:
         """None if the container's shim does not allow that."""
         try:
             async with asyncio.timeout(timeout + REQUEST_TIMEOUT):
@@ -69,7 +73,7 @@ class Commands:
         # Otherwise each daemon that a probe leaves behind would keep two of the agent's descriptors.
         process.close_pipes_at_exit()
         await process.close_stdin()
-        return await finish(process, container_id, timeout, process.host_pid)
+        return await finish(process, container_id, timeout, process.host_pid, is_hook=is_hook)
 
     async def _exec_by_cri(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
         """The runtime kills a command that takes too long, but may leave its children."""

@@ -479,8 +479,10 @@ class CriRuntime(Runtime, ImageExporter):
         await image_mounts.export_image(self._store, image.id, directory)
 
     @override
-    async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
-        return await self._commands.exec_sync(container_id, command, timeout)
+    async def exec_sync(
+        self, container_id: str, command: Sequence[str], timeout: float, *, is_hook: bool = False
+    ) -> ExecResult:
+        return await self._commands.exec_sync(container_id, command, timeout, is_hook=is_hook)
 
     @override
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:

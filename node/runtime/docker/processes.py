@@ -34,14 +34,20 @@ class Processes:
         self._timed = TimedCommands()
 
     async def run(
-        self, container_id: str, command: Sequence[str], timeout: float | None, options: ProcessOptions = _AS_MAIN
+        self,
+        container_id: str,
+        command: Sequence[str],
+        timeout: float | None,
+        options: ProcessOptions = _AS_MAIN,
+        *,
+        is_hook: bool = False,
     ) -> ExecResult:
         """A command that takes too long is killed, with all that it has started. The engine cannot do that."""
 
         async def run() -> ExecResult:
             exec_id, connection = await self._start_exec(container_id, command, options, tty=False, stdin=False)
             process = self._exec_process(exec_id, connection, tty=False)
-            return await finish(process, container_id, timeout, partial(self._pid_of, exec_id))
+            return await finish(process, container_id, timeout, partial(self._pid_of, exec_id), is_hook=is_hook)
 
         return await self._timed.run(run())
 

@@ -289,8 +289,10 @@ class DockerRuntime(Runtime):
         await self._images.export(reference, directory)
 
     @override
-    async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
-        return await self._processes.run(container_id, command, timeout)
+    async def exec_sync(
+        self, container_id: str, command: Sequence[str], timeout: float, *, is_hook: bool = False
+    ) -> ExecResult:
+        return await self._processes.run(container_id, command, timeout, is_hook=is_hook)
 
     @override
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:

@@ -388,7 +388,9 @@ class FakeRuntime(Runtime):
         yield _FakeImageFiles(self.image_roots.get(image_id, scratch))
 
     @override
-    async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
+    async def exec_sync(
+        self, container_id: str, command: Sequence[str], timeout: float, *, is_hook: bool = False
+    ) -> ExecResult:
         self._enter("exec_sync", container_id)
         running = self._get(container_id, running=True)
         if self.on_exec is not None and (result := self.on_exec(running.container, command)) is not None:

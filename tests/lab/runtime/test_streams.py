@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from node.runtime.interface import ContainerRuntimeError, LogOptions, Mount
+from tests.lab.runtime.backends import Backend, runtime_on
 from tests.lab.runtime.pods import TICKING, TIMEOUT, Pods, read, read_log, read_until
 from tests.waiting import eventually_async
 
@@ -284,3 +285,23 @@ async def test_a_command_that_leaves_a_daemon_ends_and_leaves_no_descriptor_open
     result = await pods.runtime.exec_sync(container, command, TIMEOUT)
     assert (result.exit_code, result.output) == (3, b"started\n")
     assert b"sleep 2000" in (await pods.runtime.exec_sync(container, ["ps", "-o", "args"], TIMEOUT)).output
+
+
+@pytest.mark.parametrize("ends_by", ["time limit", "the agent's end"])
+async def test_a_hook_that_is_killed_takes_no_further_step(
+    pods: Pods, backend: Backend, tmp_path: Path, ends_by: str
+) -> None:
+    container = await pods.start("exec sleep 1000", mounts=[Mount(tmp_path, "/out")])
+    command = ["sh", "-c", "echo >/out/began; sleep 2000; echo >/out/went-on"]
+    if ends_by == "time limit":
+        with pytest.raises(ContainerRuntimeError, match="has not ended"):
+            await pods.runtime.exec_sync(container, command, 3.0, is_hook=True)
+    else:
+        ending = runtime_on(backend)
+        hanging = asyncio.ensure_future(ending.exec_sync(container, command, 10 * TIMEOUT))
+        await eventually_async((tmp_path / "began").exists)
+        await asyncio.sleep(1)
+        await ending.close()
+        await asyncio.gather(hanging, return_exceptions=True)
+    assert b"sleep 2000" not in (await pods.runtime.exec_sync(container, ["ps", "-o", "args"], TIMEOUT)).output
+    assert [path.name for path in tmp_path.iterdir()] == ["began"]  # noqa: ASYNC240

@@ -36,7 +36,7 @@ async def test_a_stopped_sandbox_is_not_ready_while_the_list_still_has_it_runnin
 
 async def test_a_command_that_starts_only_after_its_timeout_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     killed: list[tuple[int, str]] = []
-    monkeypatch.setattr(timed_commands, "kill_command", lambda *target: killed.append(target))
+    monkeypatch.setattr(timed_commands, "kill_command", lambda *target, **_: killed.append(target))
     inspections: list[dict[str, Any]] = [{"Running": True, "ExitCode": None, "Pid": pid} for pid in (0, 42)]
 
     async def engine(request: web.BaseRequest) -> web.StreamResponse:

@@ -190,7 +190,7 @@ class Hooks:
         overdue: set[int] = set()
         watching = spawn(self._watch_timeout(container_id, owed.timeout, overdue), name="backup hook's timeout")
         try:
-            result = await self._runtime.exec_sync(container_id, list(command), owed.timeout)
+            result = await self._runtime.exec_sync(container_id, list(command), owed.timeout, is_hook=True)
         except ContainerRuntimeError as error:
             if error.unavailable:
                 raise

@@ -495,7 +495,7 @@ class Maintenance:
         await self._write(repository.name, record)
         share = f"{record.shares_read % _SHARES + 1}/{_SHARES}" if task == "sample" else ""
         damage, lacking = await repository.check(repair=task == "repair", share=share)
-        record = _replace(record, shares_read=record.shares_read + bool(share))
+        record = _replace(record, shares_read=record.shares_read + 1) if share else record
         # Only a repair can tell lost data from a lost index, so a check marks no further backups as broken.
         if task != "repair" and not record.broken.keys() >= set(lacking):
             damage = "data is missing"

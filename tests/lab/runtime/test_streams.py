@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 
 from node.runtime.interface import ContainerRuntimeError, LogOptions, Mount
+from tests.lab.runtime.backends import Backend, runtime_on
 from tests.lab.runtime.pods import TICKING, TIMEOUT, Pods, read, read_log, read_until
 from tests.waiting import eventually_async
 
@@ -267,3 +269,39 @@ async def test_a_timeout_kills_all_processes_of_a_command_and_no_others(
         hanging.cancel()
     await asyncio.gather(hanging, return_exceptions=True)
     await eventually_async(are_gone, "only the container's other processes are left")
+
+
+async def test_a_command_that_leaves_a_daemon_ends_and_leaves_no_descriptor_open(pods: Pods) -> None:
+    container = await pods.start("exec sleep 1000")
+
+    def fifos() -> list[str]:
+        targets = (os.path.realpath(path) for path in Path("/proc/self/fd").iterdir())
+        return [target for target in targets if target.endswith("/stdout (deleted)")]
+
+    # The daemon holds the command's output open, and is not found at a time limit.
+    command = ["sh", "-c", "setsid sleep 2000 & echo started; exit 3"]
+    await asyncio.gather(pods.runtime.exec_sync(container, command, 0.5), return_exceptions=True)
+    await eventually_async(lambda: not fifos(), "the FIFOs are closed")
+    result = await pods.runtime.exec_sync(container, command, TIMEOUT)
+    assert (result.exit_code, result.output) == (3, b"started\n")
+    assert b"sleep 2000" in (await pods.runtime.exec_sync(container, ["ps", "-o", "args"], TIMEOUT)).output
+
+
+@pytest.mark.parametrize("ends_by", ["time limit", "the agent's end"])
+async def test_a_hook_that_is_killed_takes_no_further_step(
+    pods: Pods, backend: Backend, tmp_path: Path, ends_by: str
+) -> None:
+    container = await pods.start("exec sleep 1000", mounts=[Mount(tmp_path, "/out")])
+    command = ["sh", "-c", "echo >/out/began; sleep 2000; echo >/out/went-on"]
+    if ends_by == "time limit":
+        with pytest.raises(ContainerRuntimeError, match="has not ended"):
+            await pods.runtime.exec_sync(container, command, 3.0, is_hook=True)
+    else:
+        ending = runtime_on(backend)
+        hanging = asyncio.ensure_future(ending.exec_sync(container, command, 10 * TIMEOUT))
+        await eventually_async((tmp_path / "began").exists)
+        await asyncio.sleep(1)
+        await ending.close()
+        await asyncio.gather(hanging, return_exceptions=True)
+    assert b"sleep 2000" not in (await pods.runtime.exec_sync(container, ["ps", "-o", "args"], TIMEOUT)).output
+    assert [path.name for path in tmp_path.iterdir()] == ["began"]  # noqa: ASYNC240

@@ -158,7 +158,9 @@ class NetworkProber(Prober):
             return False
         return True
 
-    async def _exec(self, container_id: str, command: tuple[str, ...], timeout: float, *, is_hook: bool = False) -> ProbeResult:
+    async def _exec(
+        self, container_id: str, command: tuple[str, ...], timeout: float, *, is_hook: bool = False
+    ) -> ProbeResult:
         try:
             result = await self._runtime.exec_sync(container_id, command, timeout, is_hook=is_hook)
         except ContainerRuntimeError as failure:

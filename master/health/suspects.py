@@ -159,7 +159,7 @@ def of_pod(raw: bytes, now: datetime) -> Suspect | None:
         "" if pod.finished else pod.spec.node_name,
         pod.rejected and pod.controller is not None and not pod.deleting,
     )
-    return Suspect(*times, pod.controller, symptoms, node, unready, pod.deleting, rejected, pod.uid)
+    return Suspect(*times, pod.controller, symptoms, node, unready, pod.deleting, rejected, uid=pod.uid)
 
 
 def _times_of_pod(pod: Pod, now: datetime) -> tuple[datetime, datetime | None, datetime | None] | None:

@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from msgspec import structs
 
 from cli.compose.cluster.history import Entry, History
-from cli.compose.cluster.objects import CRON_JOB, ObjectName, images_of, name_of, services_of
+from cli.compose.cluster.objects import CRON_JOB, ObjectName, containers_of, images_of, name_of, services_of
 from cli.compose.cluster.revisions import Revision
 from cli.compose.cluster.state import State
 from cli.compose.convert.https.ingresses import routes_in
@@ -170,7 +170,7 @@ def require_what_they_need(goal: Goal, target: Revision, restored: Collection[st
 
 
 def left_alone(goal: Goal, target: Revision) -> Iterator[str]:
-    """Yield a line for each service that differs from the target, and that the rollback does not change."""
+    """Yield a line for each service or site that differs from the target, and that the rollback does not change."""
     earlier, present = versions_of(target.documents), images_of(goal.state.workloads)
     for workload in goal.state.workloads:
         name = name_of(workload)[1]
@@ -182,6 +182,15 @@ def left_alone(goal: Goal, target: Revision) -> Iterator[str]:
             yield f"{name} is stopped, and stays as it is. To roll it back, start it first."
         else:
             yield f"{name} is not rolled back, because that deploy did not have it in this form."
+    # The port of a site that is newer than the target cannot be known, and a guess could open another program.
+    ports = {
+        name_of(each)[1]: {port["containerPort"] for one in containers_of(each) for port in one.get("ports", ())}
+        for each in goal.scope.covered(goal.converted)
+    }
+    for route in routes_in(goal.converted.shared):
+        if route.leads_to_pods and route.service in ports and route.port not in ports[route.service]:
+            text = f"requests to {route.place.host} go to port {route.port}, which {route.service} did not have then"
+            yield warning(f"{text}. If they fail, apply the earlier file")
     servers = [name_of(each)[1] for each in target.documents if each["kind"] != "Job"]
     if gone := [name for name in servers if name not in {*present, *(goal.scope.chosen or ())}]:
         yield f"A rollback adds no service, so {several(gone)} will not run. Apply the earlier file for that."

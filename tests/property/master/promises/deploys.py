@@ -60,6 +60,8 @@ class Deploys:
         self._namespace, self._list, self._numbers = "", list[Deploy](), list[int]()
         # The file of the last `up`.
         self._file = None
+        # The number and the file of the last deploy, if that was killed.
+        self._killed = None
 
     async def note(self, line, file, outcome, namespace, rows):
         """Record a command. `rows` are those from before it."""
@@ -89,7 +91,10 @@ class Deploys:
                 each.successors += 1
         if is_deploy and added:
             to = int(found[1]) if (found := re.search(r"--to (\d+)", line)) else 0
-            ends = before.releases(), after.releases()
+            # The same `up` again finishes one that was killed, and a rollback undoes both.
+            is_resumed = self._list and self._killed == (self._list[-1].number, file) and "--rollback" not in line
+            ends = self._list[-1].before if is_resumed else before.releases(), after.releases()
+            self._killed = (added[-1], file) if outcome.was_killed and "--rollback" not in line else None
             self._list.append(Deploy(added[-1], "--rollback" in line, to, is_certain, *ends))
             self._world.tell(f"    deploy {added[-1]}{'?' * (not is_certain)}: {_programs(after.releases())}")
 

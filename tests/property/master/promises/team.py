@@ -81,6 +81,8 @@ class Team:
     async def restart(self):
         service = self._rng.choice(["", "web", "web", *["worker"] * bool(self._owner.file.workers)])
         named = {service} if service else self._view().workloads.keys() - {"stats"}
+        # After a rename that was cut off, the database still has a name that the file lacks.
+        named -= set() if self._view().get("StatefulSet", self._owner.file.db) else {"db"}
         outcome = await self._type("restart", f"restart {service}".strip(), self._any_checkout())
         self._owner.blame("restart", releases.after_restart(outcome, self._namespace, named))
         self._owner.blame("restart", releases.no_task_runs(outcome) if service else ())

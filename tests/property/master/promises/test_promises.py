@@ -36,6 +36,13 @@ def test_a_rare_history_keeps_the_promises(seed):
     assert not judge.violations, story
 
 
-def test_maintenance_is_no_deploy_even_if_it_starts_a_service_that_has_exited():
-    judge, story = play(3584)
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(3584, id="maintenance is no deploy even if it starts a service that has exited"),
+        pytest.param(4092, id="a rollback names a newer site whose port the release lacks"),
+    ],
+)
+def test_a_rare_history_of_a_team_keeps_the_promises(seed):
+    judge, story = play(seed)
     assert not judge.violations, story

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET
+
 from kybern import reasons
 from kybern.findings import Finding, Next, Ref
 from kybern.linux import ETIME, ETIMEDOUT, describe_errno
@@ -17,7 +19,5 @@ def silent_proxy(error: int, node: str = "") -> Finding:
     whose = f"The Ingress proxy of node {node}" if node else "The node's Ingress proxy"
     cause = f"{whose} serves no site: a request to its address fails ({describe_failure(error)})."
     text = "On the node, see whether HAProxy hangs or has too many connections, or a firewall drops them"
-    step = Next(text, "sudo ss -tanp")
-    return Finding(
-        reasons.INGRESS_PROXY_SILENT, cause, step.on(node) if node else step, Ref("Node", node) if node else None
-    )
+    step = Next(text, "sudo ss -tanp", node or UNSET)
+    return Finding(reasons.INGRESS_PROXY_SILENT, cause, step, Ref("Node", node) if node else None)

@@ -30,5 +30,9 @@ class StoreLatency:
             cause = (
                 f"Most requests of master {self._master} to the store take more than {_SLOW:g} s, so the API is slow."
             )
-            step = Next("See whether the masters' machines lack CPU time or memory", "top", self._master)
+            step = Next(
+                "See whether the masters' machines lack CPU time or memory",
+                "cat /proc/loadavg /proc/meminfo",
+                self._master,
+            )
             problems().report(Finding(reasons.STORE_SLOW, cause, step, STORE, severity=Severity.WARNING), ttl=_TTL)

@@ -75,5 +75,5 @@ async def _end(haproxy: Haproxy) -> bool:
 
 
 def _report(why: str) -> None:
-    step = on_node("see what its processes do", "ps -o pid,stat,pcpu,wchan -C haproxy")
+    step = on_node("see what its processes do", "sudo ps -o pid,stat,pcpu,wchan -C haproxy")
     problems().report(Finding(reasons.INGRESS_PROXY_DOWN, f"The node's Ingress proxy does not answer: {why}.", step))

@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterable
 
 from cli.compose.errors import ComposeError
-from kybern.api.records.compose import docker_network
-from kybern.api.wellknown import ANNOTATION_START_PERIOD, LABEL_COMPOSE_PROJECT
+from kybern.api.records.compose import docker_network, like_docker
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 
 PROJECT = LABEL_COMPOSE_PROJECT
 SERVICE = docker_network.SERVICE
@@ -17,7 +17,7 @@ ONE_OFF = "compose.kybern.io/one-off"
 SHARED_NETWORK = docker_network.SHARED_NETWORK
 NETWORK = docker_network.NETWORK
 ALIAS = "alias.compose.kybern.io/"
-START_PERIOD = ANNOTATION_START_PERIOD
+START_PERIOD = like_docker.START_PERIOD
 # On a task's pods: each `up` runs the task again.
 RUNS_AT_UP = "compose.kybern.io/runs-at-up"
 # Digest of the files and variables a pod uses, so that it is replaced when they change.

@@ -8,8 +8,6 @@ from typing import Final
 
 # Labels of nodes.
 LABEL_COMPOSE_PROJECT: Final = "compose.kybern.io/project"
-# On a pod: the seconds of `healthcheck.start_period`, during which it does not count as unhealthy.
-ANNOTATION_START_PERIOD: Final = "compose.kybern.io/start-period"
 # The names of the objects and volumes with a copy of a Compose project's files begin with this.
 COMPOSE_COPY_PREFIX: Final = "files-"
 # The Secret in which `kybern compose up --with-registry-auth` stores logins.

@@ -24,13 +24,12 @@ from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
 from kybern.api.printers.pods import summarize
-from kybern.api.records.compose import finished_pods
+from kybern.api.records.compose import finished_pods, like_docker
 from kybern.api.records.compose.restart_requests import RESTARTED
 from kybern.api.resources import Resource
 from kybern.api.syntax.counts import parse_count
 from kybern.api.types import Container, ContainerStatus, Pod
 from kybern.api.types.base import Condition, Object, ObjectMeta, OwnerReference, View, decode
-from kybern.api.wellknown import ANNOTATION_START_PERIOD
 
 # The grace period after a change, during which anything that is missing may still appear.
 SETTLE = timedelta(seconds=20)
@@ -209,7 +208,7 @@ def _recovery_time(status: ContainerStatus) -> timedelta | None:
 def _starting(pod: Pod) -> Iterator[tuple[datetime | None, timedelta]]:
     """For each running container that is not ready: when it started, and how long its probes may fail."""
     statuses = {s.name: s for s in (*pod.status.init_container_statuses, *pod.status.container_statuses)}
-    start_period = parse_count(pod.metadata.annotations.get(ANNOTATION_START_PERIOD, ""))
+    start_period = parse_count(pod.metadata.annotations.get(like_docker.START_PERIOD, ""))
     for spec in (*pod.spec.init_containers, *pod.spec.containers):
         status = statuses.get(spec.name)
         if status is None or status.state.running is None or status.ready:

@@ -51,7 +51,11 @@ def with_requests(world: ClusterState, about: Object, kind: str, verdict: Diagno
     # As good requests grow too old to count, an outage that has ended long ago would become the greater share.
     is_current = world.now.timestamp() - samples[-1].at < _LATELY
     is_planned = isinstance(about, Ingress) and in_maintenance(about.metadata.annotations)
-    if is_planned or not is_current or not is_failing(samples):
+    # A fault of its own Service is the cause, and is critical for that reason.
+    is_explained = verdict.state is State.BROKEN and any(
+        f.object and f.object.kind == "Service" for f in verdict.findings
+    )
+    if is_planned or is_explained or not is_current or not is_failing(samples):
         return verdict
     return also(verdict, _failure(world, about, kind, samples))
 
@@ -101,7 +105,7 @@ def _failure(world: ClusterState, about: Object, kind: str, samples: Sequence[Sa
     counts, site = total(sample.counts for sample in samples), ref(about, kind)
     share = f"{counts.server_errors} of {counts.requests} requests"
     cause = f"{share} to {site} in {RECENT // 60} minutes got a server error (5xx)"
-    # The fault of a Service is only a warning, since nobody may need that Service.
+    # The fault of a login's Service is only a warning, since it is not known who needs that Service.
     if faults:
         yield Finding(reasons.SITE_FAILING, f"{cause}. {faults[0].cause}", faults[0].next)
         return

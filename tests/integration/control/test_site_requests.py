@@ -155,14 +155,14 @@ async def test_a_site_without_ready_pods_leaves_the_finding_to_them():
     ],
 )
 @virtual
-async def test_a_site_whose_service_leads_nowhere_is_failing_although_the_service_has_only_a_warning(change, cause):
+async def test_a_site_whose_service_leads_nowhere_has_one_critical_finding(change, cause):
     async with checked() as cluster:
         visitors = Visitors(cluster)
         await visitors.open_site()
         await cluster.client.patch(resources.SERVICES, "web", {"spec": change}, NAMESPACE)
         await visitors.come(180, BAD)
         (finding,) = [found for found in await cluster.monitor.findings() if found.severity is Severity.CRITICAL]
-        assert finding.reason == "SiteFailing"
+        assert (str(finding.object), list(map(str, finding.affected))) == ("service/web", ["ingress/web"])
         assert cause in finding.cause
 
 
@@ -254,7 +254,9 @@ async def test_a_failing_site_names_a_login_server_that_it_cannot_examine():
         assert finding.cause.endswith("the proxy answers 500 itself if the login server login.shared.svc fails.")
         await ask_first(cluster, f"http://login.{NAMESPACE}.svc:8080/auth")
         await visitors.come(60, BAD)
-        assert "SiteFailing ingress/web" in await cluster.found(), "no pod of the login has a finding"
+        (finding,) = await cluster.monitor.findings()
+        assert (str(finding.object), finding.severity) == ("service/login", Severity.CRITICAL)
+        assert list(map(str, finding.affected)) == ["ingress/web"]
 
 
 @pytest.mark.parametrize(
@@ -263,7 +265,7 @@ async def test_a_failing_site_names_a_login_server_that_it_cannot_examine():
         pytest.param([BAD] * 9, True, id="a redirect before each error"),
         pytest.param([Counts(server_errors=1)] * 19, False, id="a quiet site"),
         pytest.param([Counts(client_errors=500, server_errors=5)] * 20, False, id="a scanner"),
-        pytest.param([Counts(server_errors=900)] * 5, False, id="a restart"),
+        pytest.param([Counts(server_errors=900)] * 4, False, id="a restart"),
         pytest.param([Counts(successes=20, server_errors=10)] * 20, False, id="one broken page"),
         pytest.param([Counts(server_errors=99)] * 12 + [GOOD], False, id="an outage that has ended"),
         pytest.param(

@@ -19,6 +19,8 @@ from kybern.struct import Frozen
 ANNOTATION = "kybern.io/like-docker"
 # A node that implements the annotation lists this in `status.declaredFeatures`.
 FEATURE = "KybernLikeDocker"
+# A pod's annotation with the seconds of `healthcheck.start_period`, during which it does not count as unhealthy.
+START_PERIOD = "compose.kybern.io/start-period"
 MAX_ANNOTATION_LENGTH = 32 * 1024
 MAX_ID = 2**31 - 1
 MAX_PIDS = 2**22

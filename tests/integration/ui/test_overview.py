@@ -15,7 +15,7 @@ from kybern.findings import Finding, Next, Severity
 from kybern.reasons import DISK_FILLING
 from tests.integration.ui.cluster import EVIL, token
 from tests.integration.ui.conftest import TIMEOUT_MS
-from tests.unit.master.cluster import IMAGE_THAT_FAILS, deployment
+from tests.unit.master.cluster import deployment
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 expect.set_options(timeout=TIMEOUT_MS)
@@ -38,7 +38,8 @@ async def test_faults_that_only_the_server_can_see(browse, cluster):
         await expect(page.get_by_role("heading", level=1)).to_have_text("All is well")
 
         # The old pod stays ready; the agent's double says that no pod listens on any port.
-        broken = deployment("rollout", 1, IMAGE_THAT_FAILS)["spec"]["template"]
+        world.agents.waits["unconfigured"] = {"reason": "CreateContainerConfigError", "message": "it lacks something"}
+        broken = deployment("rollout", 1, "unconfigured")["spec"]["template"]
         await world.client.patch(resources.DEPLOYMENTS, "rollout", {"spec": {"template": broken}}, namespace)
         service = {"selector": {"app": "closed"}, "ports": [{"port": 81}]}
         await create(resources.SERVICES, {"metadata": {"name": "port"}, "spec": service}, namespace)

@@ -39,8 +39,8 @@ class Agents(Protocol):
         """The ports that a pod listens on, and whether each is reachable from outside."""
         ...
 
-    async def connections(self, question: Connections) -> Evidence:
-        """What the nodes find when they connect to a Service's endpoints."""
+    async def connections(self, question: Connections, sample: int | None = None) -> Evidence:
+        """What the nodes find when they connect to a Service's endpoints: all, or a random `sample` of them."""
         ...
 
     async def settings(self, node: str) -> Document:
@@ -97,7 +97,12 @@ class Answers(Generic[K, V]):
             self._due[question] = now + self._lasts(answer)
             self.unasked.discard(question)
 
-        while due and self._clock.monotonic() < now + _CATCH_UP_TIMEOUT:
-            await asyncio.gather(*map(refresh_answer, due[:_MAX_QUESTIONS]))
-            due = [question for question in due if question in self.unasked]
+        waiting = iter([*due[:_MAX_QUESTIONS], *(q for q in due[_MAX_QUESTIONS:] if q in self.unasked)])
+
+        async def take_turns() -> None:
+            """Ask one question after another, so that a slow answer holds up no other."""
+            while self._clock.monotonic() < now + _CATCH_UP_TIMEOUT and (question := next(waiting, None)) is not None:
+                await refresh_answer(question)
+
+        await asyncio.gather(*(take_turns() for _ in due[:_MAX_QUESTIONS]))
         return changed

@@ -20,7 +20,7 @@ from kybern.api.types.policies import NetworkPolicy
 from kybern.explain.model import Diagnosis, State, fine
 from kybern.findings import Finding, Identity, Next, Ref, Severity, merged
 from kybern.formatting import argument, command_line, kubectl, printable, ref, sentence
-from kybern.sites import API_VERSIONS, Site
+from kybern.sites import API_VERSIONS
 from kybern.struct import replace
 from master.explain.cluster_state import AnyObject, ClusterState, Connections, Ports
 from master.explain.dispatch import diagnose, with_events
@@ -63,7 +63,10 @@ class Doubt:
     """A query for the nodes' connections to a Service, and the circumstances for which their answer holds."""
 
     question: Connections
-    circumstances: tuple[object, ...]
+    # The revisions of the NetworkPolicies that may keep nodes out.
+    policies: tuple[int, ...]
+    # Whether the last answer leaves something out, such as a port that the site has begun to use since.
+    is_lacking: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +135,7 @@ def examine(world: ClusterState, subject: Subject) -> Result:
         cause = f"It is not known {lacking}."
         step = Next("Check that node's version and agent", "kubectl get nodes")
         own.append(Finding(reasons.CONNECTIONS_UNCHECKED, cause, step, subject.ref, severity=Severity.WARNING))
-    doubts = _doubts(world, Site(subject.resource.kind, subject.namespace, subject.name, found.uid), asked)
+    doubts = _doubts(world, subject.namespace, asked)
     of_services = (f for f in findings if f.object is not None and f.object.kind == "Service")
     downed_by = tuple(
         f.key for f in of_services if subject.resource.kind in API_VERSIONS and f.severity is Severity.CRITICAL
@@ -140,22 +143,12 @@ def examine(world: ClusterState, subject: Subject) -> Result:
     return Result(tuple(own), where, tuple(foreign), subject.ref if is_pod else None, ports, doubts, downed_by)
 
 
-def _doubts(world: ClusterState, site: Site, asked: Sequence[Connections]) -> tuple[Doubt, ...]:
-    """Return the queries for connections that are worth sending to all nodes.
-
-    They are if the namespace has NetworkPolicies, or if visitors have got errors. The nodes check the pod network by
-    themselves, so other sites cost an idle cluster nothing.
-    """
-    if not asked:
-        return ()
-    listed = world.find(resources.NETWORK_POLICIES, NetworkPolicy, site.namespace)
+def _doubts(world: ClusterState, namespace: str, asked: Sequence[Connections]) -> tuple[Doubt, ...]:
+    """Return the queries for connections that a diagnosis needs."""
+    listed = world.find(resources.NETWORK_POLICIES, NetworkPolicy, namespace) if asked else ()
     # A default policy keeps out no proxy.
     policies = tuple(policy.revision for policy in listed if not is_default_policy(policy.spec.pod_selector))
-    has_errors = any(sample.counts.server_errors for sample in world.requests(site))
-    if not policies and not has_errors:
-        return ()
-    circumstances = (policies, has_errors, *world.dependencies)
-    return tuple(Doubt(question, circumstances) for question in asked)
+    return tuple(Doubt(question, policies, bool(world.asked[question])) for question in asked)
 
 
 def _comes_from_dependency(about: Ref, verdict: Diagnosis) -> bool:
@@ -187,11 +180,12 @@ def _standstill(
 ) -> Iterator[Finding]:
     """Yield a finding for an object that is overdue. `nodes.py` drops it if another finding tells the cause."""
     is_short = subject.suspect.shortage is not None
-    is_stuck = verdict.state is State.WAITING or (is_short and verdict.state is State.BROKEN)
     # The advice to roll back is given for any rollout that waits.
     told = [finding for finding in verdict.findings if finding.reason != reasons.ROLLOUT_STUCK]
     # A gate is meant to be lifted, and a workload cannot tell one whose controller is gone.
-    excuses = reasons.INTENDED - ({reasons.SCHEDULING_GATED} if is_short else set())
+    is_gated = (is_short or found.controller is not None) and any(f.reason == reasons.SCHEDULING_GATED for f in told)
+    excuses = reasons.INTENDED - ({reasons.SCHEDULING_GATED} if is_gated else set())
+    is_stuck = verdict.state is State.WAITING or ((is_short or is_gated) and verdict.state is State.BROKEN)
     if not is_stuck or not subject.suspect.is_overdue(world.now) or any(f.reason in excuses for f in told):
         return
     # The deletion of a namespace begins with its pods, and has a finding of its own if it is stuck.

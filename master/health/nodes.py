@@ -10,7 +10,7 @@ from kybern import reasons
 from kybern.api.helpers.cloud import uninitialized_taint
 from kybern.api.types import Node
 from kybern.api.types.base import View, decode
-from kybern.findings import MASTER, Finding, Ref, Severity, merged
+from kybern.findings import CLUSTER, MASTER, Finding, Ref, Severity, merged
 from kybern.struct import replace
 from kybern.version import from_git_version
 from master.explain.kinds.nodes import is_lost, node_health, published
@@ -109,6 +109,7 @@ def folded(
     """
     causes = _Causes(found)
     _fold_node_outages(causes, nodes, stranded)
+    _fold_ways_to_services(causes)
     for pressure in causes.with_reason({reasons.NODE_PRESSURE})[:1]:
         causes.absorb(pressure, causes.with_reason({reasons.EVICTED}))
     for eviction in causes.with_reason({reasons.EVICTED}):
@@ -190,6 +191,15 @@ def _fold_node_outages(causes: _Causes, nodes: Sequence[NodeFacts], stranded: Ma
     away = [Ref("Node", facts.name) for facts in nodes if facts.cordoned or not facts.ready][:3]
     for finding in causes.with_reason(reasons.BLOCKS_SCHEDULING):
         causes.affect(finding, away)
+
+
+def _fold_ways_to_services(causes: _Causes) -> None:
+    """Keep one finding for the pods of a Service that visitors do not reach, however many ways lead there."""
+    first: dict[tuple[str, tuple[str, ...]], Finding] = {}
+    for finding in causes.with_reason({reasons.BACKEND_UNREACHABLE, reasons.NODE_PORT_BLOCKED}):
+        cause = first.setdefault(((finding.object or CLUSTER).namespace, finding.details), finding)
+        if cause is not finding:
+            causes.absorb(cause, [finding])
 
 
 def _is_about_kind(finding: Finding, kind: str) -> bool:

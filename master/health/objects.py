@@ -22,7 +22,6 @@ from kybern.api.types.ingresses import SERVED
 from kybern.api.types.network import RULES_APPLIED, RULES_REFUSED
 from kybern.api.wellknown import ANNOTATION_TENANT_EVENT, EVENT_DELETION_BLOCKED
 from kybern.clock import Clock
-from kybern.connections import NODE_TIMEOUT, Evidence
 from kybern.findings import Finding, Identity, Next, Ref, Severity, not_checked
 from kybern.sites import Sample, Site
 from master.explain.cluster_state import Answer, Connections, Ports
@@ -33,9 +32,10 @@ from master.health import examination, suspects
 from master.health.agents import Agents, Answers
 from master.health.cached_state import CachedState
 from master.health.digest import Digest
-from master.health.examination import Doubt, Result, Subject
+from master.health.examination import Result, Subject
 from master.health.shortages import Shortages
 from master.health.suspects import Suspect
+from master.health.trials import Trials
 from master.health.unprovided import Unprovided
 from master.storage.cache.cacher import Cacher
 from master.storage.entry import Entry
@@ -54,9 +54,6 @@ _SLICE = 0.002
 _CARRY_OVER_TIMEOUT = 120.0
 # Seconds between two questions about a pod's ports.
 _PORTS_INTERVAL = 30.0
-# Seconds between two questions about the nodes' connections to a Service: while all is well, and otherwise.
-_GOOD_CONNECTIONS_INTERVAL = 300.0
-_BAD_CONNECTIONS_INTERVAL = 20.0
 # The reasons of Normal events that clear an earlier warning.
 _CLEARING_REASONS = frozenset({SERVED, RULES_APPLIED, "SuccessfulCreate", "SuccessfulAttachVolume", *BALANCER_DONE})
 # Those that tell whether a pod waits for its image.
@@ -108,8 +105,7 @@ class ObjectChecks:
         self._shortages = Shortages()
         self._examined: dict[_Group, _Examined] = {}
         self._ports: Answers[Ports, Mapping[int, bool]] = Answers(clock, lambda _: _PORTS_INTERVAL)
-        self._connections: Answers[Doubt, Evidence] = Answers(clock, _lifetime_of, NODE_TIMEOUT + 1)
-        self._evidence: dict[Connections, Evidence] = {}
+        self._trials = Trials(clock)
         # For each workload, the time and the content of its pods' last critical findings.
         self._earlier: dict[Ref, tuple[float, list[Finding]]] = {}
         # For each finding, the pod whose diagnosis produced the finding.
@@ -169,20 +165,18 @@ class ObjectChecks:
         if self._examined_at(group) < outdated:
             return False
         result = self._examined[group].result
-        return result.ports not in self._ports.unasked and self._connections.unasked.isdisjoint(result.doubts)
+        return result.ports not in self._ports.unasked and self._trials.are_asked(result.doubts)
 
     def _told(self, question: Ports | Connections) -> Answer:
         """Return what the nodes have last answered to a query, or None if that is unknown."""
-        return self._ports.known.get(question) if isinstance(question, Ports) else self._evidence.get(question)
+        if isinstance(question, Ports):
+            return self._ports.known.get(question)
+        return self._trials.evidence.get(question)
 
     async def _refresh_evidence(self, agents: Agents) -> list[_Group]:
-        """Ask the nodes about the connections that are in doubt, and return the groups whose evidence has changed."""
-        doubts = {doubt.question: doubt for known in self._examined.values() for doubt in known.result.doubts}
-        await self._connections.refresh(list(doubts.values()), lambda doubt: agents.connections(doubt.question))
-        answers = {doubt.question: evidence for doubt, evidence in self._connections.known.items()}
-        # A finding stays until the nodes have been asked again, which may take several checks.
-        before, self._evidence = self._evidence, {q: e for q, e in self._evidence.items() if q in doubts} | answers
-        changed = {q for q in before.keys() | self._evidence.keys() if before.get(q) != self._evidence.get(q)}
+        """Ask the nodes about their connections, and return the groups whose evidence has changed."""
+        doubts = [doubt for known in self._examined.values() for doubt in known.result.doubts]
+        changed = await self._trials.refresh(doubts, agents)
         asking = self._examined.items()
         return [group for group, known in asking if any(doubt.question in changed for doubt in known.result.doubts)]
 
@@ -316,11 +310,6 @@ class ObjectChecks:
             samples,
         )
         return [finding for _, findings in kept.values() for finding in findings]
-
-
-def _lifetime_of(evidence: Evidence | None) -> float:
-    """Return the seconds for which the nodes' answer about their connections is used."""
-    return _GOOD_CONNECTIONS_INTERVAL if evidence is not None and evidence.is_good else _BAD_CONNECTIONS_INTERVAL
 
 
 def _event(entry: Entry) -> tuple[ObjectReference, str, Entry] | None:

@@ -184,7 +184,8 @@ def _times_of_pod(pod: Pod, now: datetime) -> tuple[datetime, datetime | None, d
         ends = [by_node(s.state.running.started_at) + proof for s, proof in proofs if s.state.running is not None]
         return (created, None, max(ends)) if ends and max(ends) > now else None
     start = created if proofs else max([changed + SETTLE, *(by_node(t) + wait for t, wait in _starting(pod))])
-    return start, max(changed + OVERDUE, start + SETTLE), None
+    # A Job is never short of ready pods, so a pod at a gate speaks for itself.
+    return start, max(changed + (STANDSTILL if pod.spec.scheduling_gates else OVERDUE), start + SETTLE), None
 
 
 def is_settling(pod: Pod, now: datetime) -> bool:

@@ -72,15 +72,18 @@ def _spread(endpoints: Endpoints) -> list[tuple[str, Target]]:
 
 async def visit(proxy: Target) -> int:
     """Send the proxy a request, and return the number of the error, or 0."""
-    return await _request(proxy, f"GET {HEALTH_PATH}", os.getegid())
+    return await _request(proxy, f"GET {HEALTH_PATH} HTTP/1.0\r\n\r\n".encode(), os.getegid())
 
 
 async def _ask_backend(target: Target) -> int:
-    """Send a site's pod a request as the proxy. It is about the server as a whole, so no page's code runs for it."""
-    return await _request(target, "OPTIONS *", PROXY_GROUP)
+    """Connect to a site's pod as the proxy, and end at once. A server that works then closes its side too.
+
+    Any request would fill its log, and a framework such as Django would mail an error for the unknown host.
+    """
+    return await _request(target, b"", PROXY_GROUP)
 
 
-async def _request(target: Target, line: str, group: int) -> int:
+async def _request(target: Target, request: bytes, group: int) -> int:
     """The number of the error, which is ETIME if there is a connection and no answer. Any answer gives 0.
 
     A connection alone proves nothing, because the kernel accepts it for a program that hangs.
@@ -93,13 +96,16 @@ async def _request(target: Target, line: str, group: int) -> int:
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 await loop.sock_connect(connection, (str(target.address), target.port))
                 is_connected = True
-                await loop.sock_sendall(connection, f"{line} HTTP/1.0\r\n\r\n".encode())
+                if request:
+                    await loop.sock_sendall(connection, request)
+                else:
+                    connection.shutdown(socket.SHUT_WR)
                 await loop.sock_recv(connection, 4096)
-    except (ConnectionResetError, BrokenPipeError):
-        # That is the answer of a program that expects TLS or the PROXY protocol.
-        pass
     except OSError as error:
-        return error.errno or (errno.ETIME if is_connected else errno.ETIMEDOUT)
+        if is_connected:
+            # A reset is an answer too.
+            return errno.ETIME if isinstance(error, TimeoutError) else 0
+        return error.errno or errno.ETIMEDOUT
     return 0
 
 

@@ -60,7 +60,8 @@ def with_connections(world: ClusterState, subject: Object, verdict: Diagnosis) -
             says = f"has a backend that {_nodes(failed)} cannot reach"
             if isinstance(subject, Service):
                 says = f"has an endpoint that {_nodes(failed)} cannot reach"
-            own = broken(verdict.chain[0].object, says, _finding(world, way, evidence, failed))
+            finding = replace(_finding(world, way, evidence, failed), details=(way.service.name,))
+            own = broken(verdict.chain[0].object, says, finding)
             return replace(own, findings=(*own.findings, *verdict.findings))
         if evidence.silent:
             # Each further Service would wait for the same node again.
@@ -165,7 +166,7 @@ def _finding(world: ClusterState, way: _Way, evidence: Evidence, failed: Sequenc
         return Finding(reason, f"{_policies_keep(names)} {who} from {target}.", step)
     place = f", on node {pod.spec.node_name}" if pod else ""
     if first.error == ETIME:
-        cause = f"The program at {target}{place}, takes connections but has not answered a request in time."
+        cause = f"The program at {target}{place}, has not reacted to a connection in time."
         step = Next(
             "See whether it hangs or is overloaded", kubectl(service.namespace, "describe", f"service/{service.name}")
         )
@@ -194,7 +195,7 @@ def _shut_out(world: ClusterState, service: Service) -> Finding | None:
         if pod.ready and (names := closed_to_visitors(world, pod)):
             step = admit(world, service, names[0], ports[0].target_port or ports[0].port, Guest.VISITORS)
             cause = f"{_policies_keep(names)} all visitors from pod {pod.name}, behind Service {service.name}."
-            return Finding(reasons.NODE_PORT_BLOCKED, cause, step)
+            return Finding(reasons.NODE_PORT_BLOCKED, cause, step, details=(service.name,))
     return None
 
 

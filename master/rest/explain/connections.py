@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 
 import msgspec
 
@@ -20,22 +21,28 @@ from master.interface import Handlers, ListOptions, PodLocation, Target
 from master.rest.streaming.node_client import NodeAgents
 
 
-async def gather_evidence(handlers: Handlers, agents: NodeAgents, question: Connections) -> Evidence:
-    """Ask every node that gets visitors. One that is not ready gets none, and has a finding of its own.
+async def gather_evidence(
+    handlers: Handlers, agents: NodeAgents, question: Connections, sample: int | None = None
+) -> Evidence:
+    """Ask every node that gets visitors, or a random `sample`. One that is not ready gets none.
 
     Raises:
         StatusError: when the nodes cannot be listed.
     """
     options = ListOptions(labels=SERVING if question.as_proxy else "", resource_version="0")
     asked: dict[str, bytes] = {}
-    for document in (await handlers.list(APISERVER, Target(resources.NODES), options)).items:
+    documents = list((await handlers.list(APISERVER, Target(resources.NODES), options)).items)
+    random.shuffle(documents)
+    for document in documents:
+        if len(asked) == sample:
+            break
         await offload.next_item()
         node = decode(document, Node)
         if proxy_listens(node) if question.as_proxy else node.ready:
             asked[node.name] = document
     request = pb.ConnectRequest(namespace=question.namespace, service=question.service, as_proxy=question.as_proxy)
     answers = await asyncio.gather(*(_ask(agents, name, document, request) for name, document in asked.items()))
-    by_node = dict(zip(asked, answers, strict=True))
+    by_node = dict(sorted(zip(asked, answers, strict=True), key=lambda pair: pair[0]))
     answered = {name: answer for name, answer in by_node.items() if not isinstance(answer, str)}
     return Evidence(
         tuple(

@@ -37,9 +37,9 @@ class OwnAgents:
         """The ports that a pod listens on."""
         return await UserNodes(self._handlers, self._nodes, APISERVER).ports(question)
 
-    async def connections(self, question: Connections) -> Evidence:
+    async def connections(self, question: Connections, sample: int | None = None) -> Evidence:
         """What the nodes find when they connect to a Service's endpoints."""
-        return await gather_evidence(self._handlers, self._nodes, question)
+        return await gather_evidence(self._handlers, self._nodes, question, sample)
 
     async def settings(self, node: str) -> Document:
         """The settings in force on a node, at its address or through a tunnel."""

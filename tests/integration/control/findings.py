@@ -36,9 +36,10 @@ class Checked:
         self.world, self.client = world, world.client
         self.plane = ControlPlane({"m1": MasterReport("m1", True)}, {}, leader="m1")
         self.node_settings: dict[str, Any] = {}
-        # What the nodes find when they connect to a Service, and what they were asked.
+        # What the nodes find when they connect to a Service, and how many were asked each time; None for all.
         self.evidence = Evidence()
-        self.asked: list[Connections] = []
+        self.of_samples: Evidence | None = None
+        self.asked: list[int | None] = []
         self.monitor = HealthMonitor(world.server, self._gather)
         self.monitor.agents = self
 
@@ -48,9 +49,9 @@ class Checked:
     async def ports(self, question: Ports) -> Mapping[int, bool]:
         return {8080: True}
 
-    async def connections(self, question: Connections) -> Evidence:
-        self.asked.append(question)
-        return self.evidence
+    async def connections(self, question: Connections, sample: int | None = None) -> Evidence:
+        self.asked.append(sample)
+        return (sample and self.of_samples) or self.evidence
 
     async def published(self, question: Published) -> PortStates:
         return PortStates()

@@ -26,7 +26,7 @@ from master.explain.kinds import backups
 from master.health import suspects
 from node.agent.admission import Rejection
 from tests.background import background
-from tests.integration.control.findings import WEB, Checked, checked
+from tests.integration.control.findings import WEB, Checked, checked, job_spec
 from tests.unit.master.cluster import NAMESPACE, deployment, image_patch
 from tests.virtual_time import virtual
 
@@ -185,6 +185,17 @@ async def test_a_scheduling_gate_that_nobody_lifts_is_named():
         [finding] = await cluster.monitor.findings()
         assert (finding.reason, finding.object) == (reasons.OVERDUE, WEB)
         assert "approval" in finding.cause
+
+
+@virtual
+async def test_a_job_at_a_scheduling_gate_is_named():
+    async with checked() as cluster:
+        spec = job_spec("app")
+        spec["template"]["spec"]["schedulingGates"] = [{"name": "approval"}]
+        await cluster.client.create(JOBS, {"metadata": {"name": "report"}, "spec": spec}, NAMESPACE)
+        assert await cluster.watch(50) == {()}
+        await asyncio.sleep(30)
+        assert await cluster.found() == ["Overdue job/report"]
 
 
 PROBE = {"exec": {"command": ["true"]}, "periodSeconds": 10, "failureThreshold": 30}

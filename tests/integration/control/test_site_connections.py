@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -10,7 +11,6 @@ from kybern.api import resources
 from kybern.api.types.ingresses import OWN_CONTROLLER, SERVING
 from kybern.connections import NO_ANSWER, Attempt, Evidence
 from kybern.linux import ETIMEDOUT
-from kybern.sites import Counts
 from tests.integration.control.findings import Checked, checked
 from tests.integration.control.visitors import Visitors
 from tests.unit.master.cluster import NAMESPACE
@@ -36,16 +36,51 @@ async def site(evidence: Evidence, *, policy: bool) -> AsyncIterator[tuple[Check
 
 
 @virtual
-async def test_no_node_is_asked_about_a_site_without_policies_and_errors():
+async def test_a_site_that_works_is_tried_by_only_two_nodes():
     async with site(GOOD, policy=False) as (cluster, visitors):
-        await visitors.come(60, Counts(successes=5))
-        assert cluster.asked == []
+        assert await visitors.come(120) == set()
+        assert set(cluster.asked) == {2}
 
 
 @virtual
-async def test_errors_of_visitors_have_the_nodes_asked():
-    async with site(BAD, policy=False) as (_, visitors):
-        assert FINDING in await visitors.come(45, Counts(server_errors=1))
+async def test_a_site_that_stops_working_is_reported_without_any_visitor_or_policy():
+    async with site(GOOD, policy=False) as (cluster, visitors):
+        cluster.evidence = BAD
+        assert FINDING in await visitors.come(60)
+
+
+@virtual
+async def test_one_failed_trial_is_no_finding_unless_all_nodes_confirm_it():
+    async with site(GOOD, policy=False) as (cluster, visitors):
+        cluster.of_samples = BAD
+        assert await visitors.come(120) == set()
+        assert None in cluster.asked
+
+
+@virtual
+async def test_a_node_that_restarts_is_no_finding_about_every_site():
+    async with site(replace(GOOD, silent={"n2": NO_ANSWER}), policy=False) as (_, visitors):
+        assert await visitors.come(120) == set()
+
+
+@virtual
+async def test_a_port_that_the_last_answer_lacks_is_asked_about_at_once():
+    async with site(GOOD, policy=False) as (cluster, _):
+        await asyncio.sleep(50)
+        await cluster.found()
+        cluster.evidence = Evidence((replace(REACHED, port_name="new"),), {"n1": frozenset({"new"})})
+        ports = {"spec": {"ports": [{"name": "new", "port": 8080}]}}
+        await cluster.client.patch(resources.SERVICES, "web", ports, NAMESPACE)
+        assert await cluster.watch(20) == {()}
+
+
+@virtual
+async def test_all_ways_to_one_service_share_a_finding():
+    async with site(BAD, policy=False) as (cluster, visitors):
+        await cluster.client.patch(resources.SERVICES, "web", {"spec": {"type": "NodePort"}}, NAMESPACE)
+        await visitors.come(30)
+        (finding,) = (f for f in await cluster.monitor.findings() if f.object.namespace == NAMESPACE)
+        assert [str(ref) for ref in (finding.object, *finding.affected)] == ["ingress/web", "service/web"]
 
 
 @virtual
@@ -58,10 +93,11 @@ async def test_a_blocked_site_is_reported_without_any_visitor_until_the_nodes_ge
 
 
 @virtual
-async def test_a_good_answer_is_kept_until_a_policy_changes():
+async def test_all_nodes_are_asked_at_once_when_a_policy_changes():
     async with site(GOOD, policy=True) as (cluster, visitors):
         await visitors.come(120)
-        assert len(cluster.asked) == 1
+        assert cluster.asked.count(None) == 1
+        cluster.of_samples = GOOD
         cluster.evidence = BAD
         await cluster.client.patch(resources.NETWORK_POLICIES, "p", {"spec": {"ingress": [{}]}}, NAMESPACE)
         assert FINDING in await visitors.come(15)

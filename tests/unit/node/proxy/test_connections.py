@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import http.server
 import socket
 from collections.abc import Sequence
 from ipaddress import IPv4Address
+from unittest import mock
 
 import pytest
 
@@ -52,7 +54,7 @@ async def test_a_large_service_is_sampled(endpoints: int, tried: int) -> None:
         assert len(await errors_at(*(Target(LOOPBACK + n, port) for n in range(endpoints)))) == tried
 
 
-async def test_a_sites_pod_must_answer_a_request_and_any_answer_will_do(monkeypatch) -> None:
+async def test_a_sites_pod_must_react_to_a_connection(monkeypatch) -> None:
     monkeypatch.setattr("node.proxy.connections.CONNECT_TIMEOUT", 0.5)
     answering = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1")
     with socket.create_server(("127.0.0.1", 0)) as hung, contextlib.closing(answering):
@@ -60,3 +62,11 @@ async def test_a_sites_pod_must_answer_a_request_and_any_answer_will_do(monkeypa
         targets = [Target(IPv4Address("127.0.0.1"), port) for port in ports]
         response = await try_endpoints(lambda: {"http": targets}, no_policies, as_proxy=True)
     assert {each.port: each.error for each in response.attempts} == dict(zip(ports, (errno.ETIME, 0), strict=True))
+
+
+async def test_a_web_server_that_is_tried_sees_no_request() -> None:
+    server = http.server.HTTPServer((str(LOOPBACK), 0), http.server.BaseHTTPRequestHandler)
+    with server, mock.patch.object(server.RequestHandlerClass, "log_message") as log:
+        trial = try_endpoints(lambda: {"http": [Target(LOOPBACK, server.server_port)]}, no_policies, as_proxy=True)
+        response, _ = await asyncio.gather(trial, asyncio.to_thread(server.handle_request))
+    assert ([each.error for each in response.attempts], log.called) == ([0], False)

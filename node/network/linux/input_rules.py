@@ -75,6 +75,8 @@ class _Rule:
     chain: str = ""
 
 
+# Where a firewall sees a visitor's packet, whether it is for the host or for a pod.
+HOOKS = ("prerouting", "input")
 _Chains = Mapping[str, Sequence[_Rule]]
 _OPPOSITE = {Match.YES: Match.NO, Match.PORT: Match.NO, Match.NO: Match.YES}
 # The program behind a queue may accept the packet.
@@ -112,15 +114,21 @@ def iptables_outcome(saved: str, visit: Visit, ignored_prefix: str) -> Outcome:
 
 
 def nftables_outcomes(table: Iterable[Mapping[str, Any]], visit: Visit) -> dict[str, Outcome]:
-    """Judge each input chain of a table. `table` is the list in the output of `nft --json list table`."""
+    """Judge a table's input chains, and those that drop the visit before it is routed.
+
+    `table` is the list in the output of `nft --json list table`.
+    """
     chains: dict[str, list[_Rule]] = {}
-    policies = {}
+    hooked = {}
     for entry in table:
         if rule := entry.get("rule"):
             chains.setdefault(rule["chain"], []).extend(_nft_rules(rule["expr"], visit))
-        elif (chain := entry.get("chain")) and chain.get("hook") == "input":
-            policies[chain["name"]] = chain.get("policy", "accept")
-    return {name: _outcome(chains, name, policy) for name, policy in policies.items()}
+        elif (chain := entry.get("chain")) and chain.get("hook") in HOOKS:
+            hooked[chain["name"]] = chain
+    outcomes = {name: _outcome(chains, name, chain.get("policy", "accept")) for name, chain in hooked.items()}
+    return {
+        name: each for name, each in outcomes.items() if hooked[name]["hook"] == "input" or each.verdicts == {"drop"}
+    }
 
 
 def _outcome(chains: _Chains, name: str, policy: str) -> Outcome:

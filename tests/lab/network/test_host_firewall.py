@@ -51,6 +51,12 @@ def nft(*rules: str, policy: str = "drop") -> str:
         chain input {{ type filter hook input priority 0; policy {policy}; {"; ".join((usual, *rules))}; }}; }}'"""
 
 
+def early(*rules: str) -> str:
+    return (
+        f"nft 'table inet own {{ chain early {{ type filter hook prerouting priority raw; {'; '.join(rules)}; }}; }}'"
+    )
+
+
 def reported_with(host: Namespace, script: str, *balancers: str) -> list[int]:
     host.run("sh", "-ec", f"nft flush ruleset; iptables -F; iptables -P INPUT ACCEPT; {script}")
     with Path(host.path).open("rb") as namespace:
@@ -64,6 +70,8 @@ def reported_with(host: Namespace, script: str, *balancers: str) -> list[int]:
         (iptables("-s 10.0.0.0/8 -j ACCEPT", "-i eth1 -j open", "-p tcp --dport 22 -j ACCEPT"), [80, 443]),
         (iptables('-p tcp -m multiport --dports 22,400:500 -m comment --comment "a -j DROP" -j ACCEPT'), [80]),
         (iptables("-i eth+ -g open"), []),
+        (early("tcp dport 443 drop"), [443]),
+        (early("ip daddr 172.17.0.2 iifname != docker0 drop", "fib saddr . iif oif missing drop"), []),
         (iptables("-p tcp ! --dport 80 -j DROP", "-s 10.0.0.0/8 -j DROP", policy="ACCEPT"), [443]),
         (iptables("! -s 192.0.2.0/24 -j DROP", "-m mark --mark 1 -j DROP", policy="ACCEPT"), []),
         (iptables("-p tcp --dport 80 -j RETURN", "-j REJECT", policy="ACCEPT"), [443]),
@@ -72,7 +80,7 @@ def reported_with(host: Namespace, script: str, *balancers: str) -> list[int]:
         (nft("tcp dport 80 goto empty", "iifname vmap { eth0 : jump open, eth1 : drop }"), [80]),
         (nft("tcp dport @web accept"), []),
     ],
-    ids=range(11),
+    ids=range(13),
 )
 def test_the_ports_that_a_visitor_cannot_reach_are_reported(pair: Pair, script: str, closed: list[int]) -> None:
     host, visitor = pair

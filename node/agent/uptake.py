@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from kybern import reasons
 from kybern.api.resources import PODS
 from kybern.api.types import Pod
@@ -36,6 +38,11 @@ class Uptake:
         return f"the agent starts no new pods, because {problem}" if now - self._since >= _PATIENCE else ""
 
     def _problem_now(self) -> str:
+        try:
+            os.close(os.open(os.devnull, os.O_RDONLY))
+        except OSError as error:
+            # Each pod's probes and volumes would fail for this, and none would name the node.
+            return f"it can open no file: {error.strerror}"
         if not self._workers.started.is_set():
             error = self._pods.error
             return f"it cannot list them: {sentence(str(error))}" if error else "it has not finished starting"

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -89,5 +92,17 @@ def test_a_node_whose_watch_of_pods_stands_still_is_not_ready(tmp_path: Path, ki
         problems().report(Finding(reasons.NODE_NOT_FOLLOWING, "Stale.", Next("Restart"), details=(kind,)))
         await asyncio.sleep(70)
         assert node.node().ready is is_ready
+
+    scenario(tmp_path, steps)
+
+
+def test_a_node_whose_agent_can_open_no_file_is_not_ready(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def steps(node: Bench) -> None:
+        node.start()
+        await node.until(lambda: node.node().ready)
+        exhausted = Mock(wraps=os, **{"open.side_effect": OSError(errno.EMFILE, "Too many open files")})
+        monkeypatch.setattr("node.agent.uptake.os", exhausted, raising=False)
+        await node.until(lambda: not node.node().ready, 70)
+        assert any("Too many open files" in condition.message for condition in node.node().status.conditions)
 
     scenario(tmp_path, steps)

@@ -37,13 +37,17 @@ MINIMUMS = {
 # route_localnet, which would let neighbours reach services that listen only on loopback.
 
 
-def apply(root: Path = _ROOT) -> None:
-    """Write what differs.
+def apply(uplink: str, root: Path = _ROOT) -> None:
+    """Write what differs. `uplink` is the link with the node's address, or empty.
 
     Raises:
         OSError: when a setting cannot be read or written; the text names it.
     """
-    for name, value in SETTINGS.items():
+    links = root / "net/ipv4/conf"
+    # The link by which a packet arrives decides whether it is forwarded, and `ip_forward` sets the links only when it
+    # changes. The first packets of published ports arrive by loopback.
+    used = (*links.glob("kyb*"), links / "lo", *([links / uplink] if uplink else ()))
+    for name, value in (SETTINGS | {f"{link.relative_to(root)}/forwarding": "1" for link in used}).items():
         path = root / name
         if path.read_text(encoding="ascii").strip() != value:
             path.write_text(value, encoding="ascii")

@@ -149,7 +149,7 @@ class LinuxPodNetwork(Wiring):
         self._mtu = self._uplink_mtu - transport.overhead(plans)
         gateway = self._gateway(pods)
         bridge = links.ensure_bridge(gateway, [self._settings.dns, *self._held_addresses(links)], self._mtu)
-        sysctl.apply()
+        sysctl.apply(uplink.name if uplink else "")
         if self._range != pods:
             self._load(links)
             self._range = pods

@@ -30,7 +30,7 @@ from master.explain.kinds.services import selected_workloads
 from master.explain.kinds.unprovided import not_provided
 from master.explain.kinds.volumes import claims_of
 from master.explain.owners import home
-from master.health.suspects import Suspect, is_settling
+from master.health.suspects import Suspect, is_settling, keeps_failing
 
 # Findings about these kinds are only warnings, because no serving workload depends on such an object.
 _MINOR_KINDS = frozenset({"Service", "HorizontalPodAutoscaler", "Namespace"})
@@ -104,10 +104,11 @@ def examine(world: ClusterState, subject: Subject) -> Result:
     findings = [
         finding for finding in _reportable_findings(subject, verdict, world) if _is_real_fault(world, subject, finding)
     ]
-    # The pods of a failed Job are deleted or finished, so the Job reports their findings.
-    speaks_for_pods = is_pod or (
-        isinstance(found, AnyObject) and found.kind == "Job" and bool(found.condition("Failed"))
-    )
+    # The pods of a Job that fails are deleted or finished, so the Job reports their findings.
+    job = found if isinstance(found, AnyObject) and found.kind == "Job" else None
+    has_failed = job is not None and bool(job.condition("Failed"))
+    tries_again = job is not None and not has_failed and _keeps_failing(job)
+    speaks_for_pods = is_pod or has_failed or tries_again
     own, foreign = [], []
     for finding in findings[:1] if speaks_for_pods and not is_pod else findings:
         about = finding.object or subject.ref
@@ -119,6 +120,7 @@ def examine(world: ClusterState, subject: Subject) -> Result:
             minor = (
                 about.kind in _MINOR_KINDS
                 or finding.reason in reasons.MINOR
+                or tries_again
                 or (isinstance(found, Pod) and found.finished and not subject.suspect.rejected)
                 or (finding.reason == reasons.READINESS_PROBE_FAILS and _has_all_ready(world, where))
             )
@@ -141,6 +143,10 @@ def examine(world: ClusterState, subject: Subject) -> Result:
         f.key for f in of_services if subject.resource.kind in API_VERSIONS and f.severity is Severity.CRITICAL
     )
     return Result(tuple(own), where, tuple(foreign), subject.ref if is_pod else None, ports, doubts, downed_by)
+
+
+def _keeps_failing(job: AnyObject) -> bool:
+    return keeps_failing(int(job.found.get("failed") or 0), int(job.found.get("succeeded") or 0))
 
 
 def _doubts(world: ClusterState, namespace: str, asked: Sequence[Connections]) -> tuple[Doubt, ...]:

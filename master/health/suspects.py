@@ -263,6 +263,8 @@ class _Status(View):
     number_ready: int = 0
     desired_number_scheduled: int = 0
     current_number_scheduled: int = 0
+    failed: int = 0
+    succeeded: int = 0
     active: msgspec.Raw = msgspec.Raw()
 
 
@@ -339,7 +341,7 @@ def _workload(subject: Outline, now: datetime) -> Suspect | None:
 
 
 def _job(job: Outline, now: datetime) -> Suspect | None:
-    """Suspect a Job that has failed, or that should run and has no active pods.
+    """Suspect a Job that has failed, that keeps failing, or that should run and has no active pods.
 
     A CronJob's completed Job gets a record that is never due, which supersedes the earlier failed runs.
     """
@@ -350,7 +352,17 @@ def _job(job: Outline, now: datetime) -> Suspect | None:
     if job.holds("Complete"):
         return Suspect(now, end=created, owner=owner, finished_run=created) if scheduled else None
     idle = not job.spec.suspend and bytes(job.status.active) in (b"", b"0")
-    return Suspect(_grace_period_end(job.metadata, now), owner=owner, idle=True, uid=job.uid) if idle else None
+    start = _grace_period_end(job.metadata, now)
+    if idle:
+        return Suspect(start, owner=owner, idle=True, uid=job.uid)
+    # A new try has to last for a while before it counts as a recovery.
+    is_failing = not job.spec.suspend and keeps_failing(job.status.failed, job.status.succeeded)
+    return Suspect(start, end=job.metadata.status_changed(now) + SETTLE, owner=owner) if is_failing else None
+
+
+def keeps_failing(failed: int, succeeded: int) -> bool:
+    """Whether a Job with these numbers of pods is in the counterpart of a crash loop."""
+    return failed >= 2 and not succeeded
 
 
 def _claim(claim: Outline, now: datetime) -> Suspect | None:

@@ -198,6 +198,16 @@ async def test_a_job_at_a_scheduling_gate_is_named():
         assert await cluster.found() == ["Overdue job/report"]
 
 
+@virtual
+async def test_a_job_whose_tries_all_fail_is_named_before_it_gives_up():
+    async with checked() as cluster:
+        job = {"metadata": {"name": "report"}, "spec": job_spec("dies") | {"backoffLimit": 6}}
+        await cluster.client.create(JOBS, job, NAMESPACE)
+        await asyncio.sleep(60)
+        assert await cluster.watch(120) == {("PodFailed job/report",)}
+        assert (await cluster.monitor.findings())[0].severity is Severity.WARNING
+
+
 PROBE = {"exec": {"command": ["true"]}, "periodSeconds": 10, "failureThreshold": 30}
 RUNNING = {"state": {"running": {"startedAt": "2026-01-01T00:00:00Z"}}, "ready": False}
 

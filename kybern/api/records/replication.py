@@ -142,6 +142,8 @@ class Replication(Record, frozen=True):
     # If set, no copy's files are removed or replaced, because the volume is retained or they may be the best data that
     # is left.
     keep_files: bool = False
+    # The claim has moved to a local directory, which was seen to have all of its files.
+    vacated: bool = False
     # The node that was the primary in a later term than the record had, as happens after a restore of the store. While
     # this is set, no node acts on the record.
     disputed: str = ""

@@ -192,7 +192,7 @@ def _terms(record: replication.Replication, node: str) -> object:
     said = [(name, record.copies.get(name), record.faults.get(name)) for name in holders]
     state = (record.standing, record.waiting, record.move, record.blank, record.grown, record.verified, record.differed)
     roles = set(holders) if node in holders else (said, record.catching_up, *state)
-    return fixed, record.hindrance, roles, set(record.retired) - {node}
+    return fixed, record.vacated, record.hindrance, roles, set(record.retired) - {node}
 
 
 def _admit_mirror_pod(request: AdmissionRequest, node: str) -> None:

@@ -66,6 +66,8 @@ def removal_of(memory: Memory | None, volume: StorageObject, record: Replication
     """
     if memory is None or is_passed_over(memory, record, node):
         return Removal.UNKNOWN
+    if record.vacated and record.copies.get(node) == memory.identity:
+        return Removal.SURPLUS
     if memory.claims and memory.claims[-1] != _claim_uid(volume, record):
         return Removal.UNKNOWN
     if memory.volume == volume.uid and not memory.claims:

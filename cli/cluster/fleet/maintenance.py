@@ -31,7 +31,7 @@ from cli.cluster.fleet.planning import facts, inventory, plan, record
 from cli.cluster.fleet.planning.facts import Facts, Membership
 from cli.cluster.fleet.planning.inventory import MASTER, NODE, Inventory
 from cli.cluster.fleet.planning.plan import Machine, Refusal, RefusedError
-from cli.cluster.fleet.removal import drain_plan, remote_reset
+from cli.cluster.fleet.removal import copies, drain_plan, remote_reset
 from cli.cluster.fleet.removal.drain_plan import DrainPlan
 from cli.cluster.fleet.upgrades import legacy_settings, package, rolling_upgrade, upgrade_notes, version_jumps
 from cli.cluster.fleet.upkeep import environment_repair
@@ -376,6 +376,8 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
     latest = inventory.load(request.file)
     latest = wanted if latest is None or latest == request.loaded else latest
     inventory.save(request.file, replace(latest, hosts={n: host for n, host in latest.hosts.items() if n != name}))
+    if planned_drain is not None and serving is not None:
+        await copies.wait_for(name, planned_drain.recopied, serving, wanted, report)
     report(f"Removed {name}.")
     if not resets and any(row.name == name and row.state == "Serving" for row in state.daemons):
         report(f"{name} still runs. Switch it off, or reset it: kybern cluster remove {name}=USER@HOST")

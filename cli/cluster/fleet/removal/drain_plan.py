@@ -2,7 +2,7 @@
 
 `maintenance.remove` calls `plan`, shows the plan's warning to the user, and after the confirmation calls
 `DrainPlan.run`. A local volume is moved to another node through the cluster's backup destination. A replicated volume
-has a second copy on another node, and a drain is refused while only this machine's copy is current.
+gets a new copy elsewhere (`copies.py`), and a drain is refused while only this machine's copy is current.
 
 The removal must not delete a volume's data. So the reset keeps the volumes on the disk, and a machine whose version
 cannot do that stays in the cluster for as long as it has volumes.
@@ -17,7 +17,7 @@ from datetime import UTC, datetime
 from cli.cluster.fleet.access import masters
 from cli.cluster.fleet.connection.shell import HostError, Shell
 from cli.cluster.fleet.planning.inventory import Inventory
-from cli.cluster.fleet.removal import volumes
+from cli.cluster.fleet.removal import copies, volumes
 from cli.cluster.fleet.removal.volumes import Storage
 from cli.shared.reporting import Report
 from kybern.api.records.backups.volume_transfers import transfer_of
@@ -37,6 +37,8 @@ class DrainPlan:
     moves: bool
     # The lines that are shown before the user is asked to confirm.
     warning: Sequence[str]
+    # The replicated claims that get a new copy once the machine has left.
+    recopied: Sequence[str]
 
     async def run(self, report: Report) -> list[str]:
         """Drain the machine and move its volumes.
@@ -85,7 +87,9 @@ async def plan(machine: Shell, master: Shell, inventory: Inventory, *, drain: bo
     else:
         reason = "A move needs a backup destination, and the cluster has none" if drain else "--no-drain moves nothing"
         heading = f"{reason}. These volumes will stay on its disk, and their pods cannot start:"
-    return DrainPlan(machine, master, inventory, drain, moves, [heading, *claims] if claims else [])
+    recopied, single = copies.to_replace(storage, name) if drain else ([], [])
+    warning = [*([heading, *claims] if claims else []), *copies.warning(recopied, single)]
+    return DrainPlan(machine, master, inventory, drain, moves, warning, recopied)
 
 
 async def warning_of_loss(name: str, master: Shell, inventory: Inventory) -> list[str]:

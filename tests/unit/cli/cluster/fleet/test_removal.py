@@ -14,9 +14,11 @@ from cli.cluster.fleet.planning.inventory import Host, Inventory
 from cli.cluster.host.status_report import ClusterStatus, DaemonRow
 from kybern.api.records.backups.volume_transfers import TRANSFER, Directory, Transfer
 from kybern.api.records.record_json import encode
+from kybern.api.records.replication import FEATURE
 from kybern.errors import UserError
 from tests.unit.cli.cluster.fleet.machines import member
 from tests.unit.cli.cluster.fleet.volumes import claim, listed, node, volume
+from tests.virtual_time import virtual
 
 RESET = "kybern reset --yes --no-drain --keep-volumes"
 
@@ -34,6 +36,9 @@ class Site:
         self.volumes = {"db": volume("db", "m4")}
         self.after_drain = {}
         self.pods = []
+        self.with_drbd = {"m1", "m4"}
+        # What the volumes become after the reset, one step for each look.
+        self.later = []
         self.destination = "/backup"
         self.api_answers = True
         # Pairs of a claim and a node that refuses it.
@@ -47,6 +52,10 @@ class Site:
             return json.dumps({"volume_backup": {"destination": self.destination}})
         tainted = node("a2", taints=[{"key": "gpu", "effect": "NoSchedule"}])
         nodes = [node("a1", unschedulable=True), node("m1"), node("m2"), node("m4"), *([tainted] if self.pods else [])]
+        for each in nodes:
+            each["status"]["declaredFeatures"] = [FEATURE] * (each["metadata"]["name"] in self.with_drbd)
+        if self.later and RESET in self.changes:
+            self.volumes |= self.later.pop(0)
         return listed(self.volumes.values(), map(claim, self.volumes), nodes, self.pods)
 
     async def change(self, script, *_, **__):
@@ -85,7 +94,7 @@ async def test_claims_are_named_and_those_of_one_pod_move_together(site):
     site.volumes |= {"far": volume("far", "m1"), "twice": volume("twice", "m4", standing="Current")}
     site.pods = [pod("db", "wal"), pod("log", "wal"), pod("web")]
     await site.remove()
-    assert site.asked[2:] == [f"  default/{name} (1Gi, last backup 30d ago)" for name in ("db", "log", "wal", "web")]
+    assert site.asked[2:6] == [f"  default/{name} (1Gi, last backup 30d ago)" for name in ("db", "log", "wal", "web")]
     assert site.changes == ["kybern reset --drain-only", "move db log wal to m2", "move web to m1", RESET]
 
 
@@ -111,6 +120,32 @@ async def test_the_last_copy_is_looked_for_again_after_the_drain(site):
     with pytest.raises(UserError, match="only current copy of default/db"):
         await site.remove()
     assert site.changes == ["kybern reset --drain-only"]
+
+
+@virtual
+async def test_the_removal_ends_only_when_a_replicated_volume_has_its_new_copy(site):
+    site.volumes, site.with_drbd = {"db": volume("db", "m4", standing="Current")}, {"m1", "m2", "m4"}
+    catching_up = {"db": volume("db", "m1", standing="Syncing", peer="m2", catchingUp="m2")}
+    site.later = [{}, *[catching_up] * 200, {"db": volume("db", "m1", standing="Current", peer="m2")}]
+    await site.remove()
+    assert site.asked[1:] == ["These replicated volumes will get a new copy on another node:", "  default/db"]
+    assert not site.later
+    assert [line.split()[0] for line in site.said[-2:]] == ["Waiting", "Removed"]
+
+
+@virtual
+async def test_a_new_copy_that_does_not_begin_is_named(site):
+    site.volumes, site.with_drbd = {"db": volume("db", "m4", standing="Current")}, {"m1", "m2", "m4"}
+    site.later = [{"db": volume("db", "m1", standing="Stale", peer="m2")}]
+    await site.remove()
+    assert site.said[-2].startswith("No second copy of default/db is being made. Keep the disk of m4")
+
+
+async def test_the_question_says_that_a_replicated_volume_will_have_one_copy(site):
+    site.volumes = {"db": volume("db", "m4", standing="Current")}
+    await site.remove()
+    assert "will have only one copy" in site.asked[1]
+    assert not any("Waiting" in line for line in site.said)
 
 
 async def test_a_machine_stays_while_a_volume_is_on_its_way_to_it(site):

@@ -29,12 +29,12 @@ def claim(name):
     return {"metadata": {"name": name, "namespace": "default", "annotations": notes}, "spec": spec}
 
 
-def volume(name, home, standing=""):
+def volume(name, home, standing="", **more):
     notes = {kinds.PROVISIONED_BY: kinds.PROVISIONER, kinds.VOLUME_NODE: home}
     metadata = {"name": f"pv-{name}", "annotations": notes}
     if standing:
         record = {"folder": "/v", "size": 1, "storageClass": "", "policy": {}, "primary": home, "peer": "m1"}
-        notes[replication.RECORD] = json.dumps(record | {"standing": standing})
+        notes[replication.RECORD] = json.dumps(record | {"standing": standing} | more)
         metadata["labels"] = {replication.label_of(home): ""}
     spec = {"capacity": {"storage": "1Gi"}, "hostPath": {"path": f"/v/files/{name}"}, "accessModes": ["ReadWriteOnce"]}
     return {"metadata": metadata, "spec": spec | {"claimRef": {"namespace": "default", "name": name}}}

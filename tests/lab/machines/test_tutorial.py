@@ -135,14 +135,15 @@ def test_from_an_image_to_https_an_update_a_restored_database_and_a_restored_clu
         laptop.wait_until("kubectl get guests.example.org")
         laptop("kubectl apply --filename installed.yaml")
         laptop(" && ".join(session("docs/tutorial.md", "Back the data up")))
+        # These hosts share a kernel without DRBD. tests/fault/replication has machines with it.
+        (convert,) = session("docs/tutorial.md", "Keep the database on two machines")
+        assert "needs two nodes with DRBD" in laptop.run(convert).stderr
         lost = site[laptop("kubectl get pod db-0 --output jsonpath={.spec.nodeName}")]
         lost.switch_off()
         survivor = next(host for host in site.values() if host is not lost)
-        why, restore, remove = (
-            line.replace("NODE", lost.name).replace("OTHER", survivor.name)
-            for line in session("docs/tutorial.md", "Lose a machine")
-        )
-        laptop.wait_until(f"{why} | grep -- '{restore}$'")
+        (restore,) = (line.replace("n2", lost.name) for line in session("docs/backup.md", "A lost node"))
+        (remove,) = (line.replace("NODE", lost.name) for line in session("docs/tutorial.md", "Replace the machine"))
+        laptop.wait_until(f"kybern why statefulset/db | grep -- '{restore}$'")
         laptop(restore)
         wait_for(lambda: curl(survivor) == "Guest book 2\nfirst entry\n")
         print(laptop(f"{remove} <<<{lost.name}"))

@@ -64,9 +64,9 @@ def move(
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """Move claims to another node, disk or class, through a backup. Their pods are stopped meanwhile.
+    """Move claims to another node, disk or class. Their pods are stopped meanwhile.
 
-    The originals are deleted only if all copies are equal to them. A move that fails or is interrupted leaves all the
+    A move to another node goes through a backup. The originals are deleted only if all copies are equal to them. A move that fails or is interrupted leaves all the
     claims where they were.
     """
     if not to and not storage_class:
@@ -104,9 +104,10 @@ def convert(
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """Make claims of the class local replicated, through a backup. The pods that use them are stopped meanwhile.
+    """Make claims of the class local replicated. The pods that use them are stopped meanwhile.
 
     Their sizes are enforced from then on. A conversion that fails or is interrupted leaves all the claims as they were.
+    `kybern volume move CLAIM --class local` undoes it.
     """
 
     async def run(requests: VolumeRequests) -> None:

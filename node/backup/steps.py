@@ -37,6 +37,7 @@ from kybern.rpc.volume_steps import Send
 from kybern.tasks import spawn
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE, cache, contents, directories, fingerprints, single_files
+from node.backup.archives.copies import copy_files
 from node.backup.archives.imports import Imports
 from node.backup.archives.kept_imports import KeptImports, Owner
 from node.backup.archives.packer import Packer
@@ -96,7 +97,7 @@ class VolumeSteps:
             step.REMOVE: self._remove, step.DIGEST: self._digest, step.IMPORT: self._import,
             step.RECEIVE: self._receive, step.SET_ASIDE: self._remove,
             step.LIST_FILES: self._list_files, step.WRITE_FILE: self._write_file, step.FINGERPRINT: self._fingerprint,
-            step.MEET: self._meet,
+            step.MEET: self._meet, step.COPY: self._copy,
         }  # fmt: skip
         self._trash_steps = trash = TrashSteps(keeper) if keeper else None
         if trash is not None:
@@ -256,6 +257,19 @@ class VolumeSteps:
             _confined(staging, writable=True) as target,
         ):
             await restic.restore(snapshot.id, target)
+
+    async def _copy(self, request: pb.VolumeRequest) -> None:
+        """Create a new volume directory from another one on this node."""
+        original = pb.VolumeRequest(directory=request.source)
+        await self._check_present(original)
+        async with _confined(_path(original)) as source:
+            room = (await contents.run_watched(lambda tick: contents.measure(source.directory, tick))).room
+            async with self._creating(request, None, room=room) as staging:
+                if self._keeper is not None:
+                    await self._keeper.disk.make_room(staging, room)
+                await self._prober.run(staging, lambda: directories.make_open(staging / _IMPORTED))
+                async with _confined(staging / _IMPORTED, writable=True) as target:
+                    await copy_files(source, target)
 
     async def _forecast(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
         """Say which trash entries a restore or import would purge, or fail if it would be refused."""

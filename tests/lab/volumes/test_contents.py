@@ -92,6 +92,19 @@ async def test_a_restore_gives_back_every_kind_of_file_and_the_backup_names_what
     assert all(words in losses for words in ("hard links between", "not UTF-8", "MiB more room"))
 
 
+async def test_a_copy_on_one_node_has_every_kind_of_file_and_keeps_holes(step, tmp_path):
+    old, new = tmp_path / "volumes/old", tmp_path / "volumes/new"
+    fill(old)
+    os.mknod(old / "socket", stat.S_IFSOCK)
+    (old / "large").write_bytes(os.urandom(5 << 20))
+    await step(Step.COPY, "new", "two", source=pb.VolumeDirectory(path=str(old), identity="one"))
+    assert await digest(step, "new", "two") == await digest(step)
+    assert (new / "sparse").stat().st_blocks * 512 < 2 << 20
+    with pytest.raises(StatusError, match="data is missing"):
+        await step(Step.COPY, "third", "three", source=pb.VolumeDirectory(path=str(old), identity="another"))
+    assert not (tmp_path / "volumes/third").exists()
+
+
 async def test_the_digest_differs_for_any_change_that_keeps_the_times(step, tmp_path):
     old = tmp_path / "volumes/old"
     fill(old)

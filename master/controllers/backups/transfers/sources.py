@@ -1,8 +1,8 @@
 """Finds the backup from which a restore or move takes its files.
 
 A restore normally reads its own namespace's repository. For any other backup, its request must name a grant: a Secret
-in kube-system with which an administrator has allowed that. A move copies a volume through the backup destination, so
-its source is a new backup that is made while the claim's pods are stopped.
+in kube-system with which an administrator has allowed that. A move to another node goes through the backup
+destination, so its source is a new backup that is made while the claim's pods are stopped.
 """
 
 from __future__ import annotations

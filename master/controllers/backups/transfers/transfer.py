@@ -7,7 +7,7 @@ a replicated one. Each transfer has these steps:
 2. Record the transfer on each PersistentVolume, which is created if needed, with a hold: an annotation that keeps new
    pods away.
 3. Have the nodes fill the new directories, and delete the pods that use the claims. A move or conversion deletes the
-   pods first, because it copies their files through a backup.
+   pods first, because it copies their files: on their node, or through a backup to another one.
 4. Commit: switch all volumes to their new directories at once (`volume_switch.py`).
 5. `end` removes the holds, and `tidy` removes the directories that are not used.
 
@@ -166,23 +166,24 @@ class Transfers:
         return [Outcome(f"imported on node {part.node.name}", tuple(part.warnings)) for part in parts]
 
     async def move(self, asked: Asked, progress: Progress) -> list[Outcome]:
-        """Move the claims' volumes to another node or class, by a backup and a restore while their pods are stopped."""
+        """Move the claims' volumes to another node or class, while their pods are stopped."""
         parts: list[_Part] = []
         homes, converted = {}, []
         # All checks come first, so that a failure is found while the pods still run.
         for claim, request in asked:
             old, homes[claim.name] = self._backups.source(claim)
             if record := self._backups.replication(claim):
-                if request.node or request.to_class != record.storage_class:
-                    way = "drain a node to move them" if request.node else "restore it into a claim of the other class"
+                if request.to_class == record.storage_class and not request.node:
+                    converted.append((claim, request.to_class))
+                    continue
+                if not request.to_class or self._class_for(claim, request.to_class)[0].provisioner != PROVISIONER:
                     raise BackupError(
-                        f"claim {claim.name} is replicated on {record.primary} and {record.peer}, "
-                        f"and follows its pods; {way}"
+                        f"claim {claim.name} is replicated on {record.primary} and {record.peer}, and follows its "
+                        "pods; drain a node to move them, or give it one copy again with --class local"
                     )
-                converted.append((claim, request.to_class))
             elif not request.node and not request.to_class:
                 raise BackupError("a move needs the node that gets the volume, or its class")
-            elif request.node not in ("", old.node) or request.to_class not in ("", class_of(claim)):
+            if record or request.node not in ("", old.node) or request.to_class not in ("", class_of(claim)):
                 parts.append(await self._plan_move(claim, request, old, parts))
                 await self._check_movable(parts[-1], homes[claim.name], old)
         if parts:
@@ -204,11 +205,15 @@ class Transfers:
 
     async def _plan_move(self, claim: Item, request: Request, old: Directory, earlier: Sequence[_Part]) -> _Part:
         """Choose the node and class for a claim's move. Without a node in the request, it keeps its present node."""
-        if request.to_class in ("", class_of(claim)):
+        # A converted claim still has the name of its local class.
+        keeps_name = request.to_class in ("", class_of(claim))
+        if keeps_name and self._backups.replication(claim) is None:
             return _Part(claim, request, old, await self._choose_node(claim, request.node, old, ()))
         kind, root = self._class_for(claim, request.to_class)
         await self._switch.set_class(claim.key, claim.uid, kind.name, dry_run=True)
-        await tenancy.check_room_in(self._client, [*(part.claim for part in earlier if part.new_class), claim], kind)
+        if not keeps_name:
+            others = (part.claim for part in earlier if part.new_class not in ("", class_of(part.claim)))
+            await tenancy.check_room_in(self._client, [*others, claim], kind)
         node = await self._choose_node(claim, request.node or old.node, old, (), kind=kind)
         part = _Part(claim, request, old, node, new_class=kind.name, root=root)
         if kind.provisioner == replication.PROVISIONER:
@@ -384,27 +389,36 @@ class Transfers:
         self._check_pods(part.claim)
         if reason := (await self._ask(home, Step.INSPECT, message_of(old))).missing:
             raise BackupError(f"the volume's data is missing: {old.path} on node {home.name} {reason}")
-        # The target must answer before the pods are stopped.
-        await self._ask(part.node, Step.INSPECT, message_of(old))
-        await self._sources.prepare_move(part.claim, home, part.node)
+        if part.node.name != home.name:
+            # The target must answer before the pods are stopped.
+            await self._ask(part.node, Step.INSPECT, message_of(old))
+            await self._sources.prepare_move(part.claim, home, part.node)
 
     async def _copy(self, part: _Part, home: Node, progress: Progress) -> None:
-        """Copy a claim's files to the new directory through a backup, and compare the digests of both directories."""
-        await progress(part.claim, f"backing up on node {home.name}")
-        source = await self._sources.for_move(part.claim)
-        await progress(part.claim, f"restoring on node {part.node.name}")
-        await source.fill(part.node, part.directory)
+        """Copy a claim's files to the new directory, and compare the digests of both directories."""
+        old, stays = message_of(self._backups.directory(part.claim)), part.node.name == home.name
+        if stays:
+            await progress(part.claim, f"copying on node {home.name}")
+            await ask_node(
+                self._backups.ask, home, pb.VolumeRequest(step=Step.COPY, directory=part.directory, source=old)
+            )
+        else:
+            await progress(part.claim, f"backing up on node {home.name}")
+            source = await self._sources.for_move(part.claim)
+            await progress(part.claim, f"restoring on node {part.node.name}")
+            await source.fill(part.node, part.directory)
         await progress(part.claim, "comparing the copy with the original")
         copy = await self._ask(part.node, Step.DIGEST, part.directory)
         # The original is hashed last, so that its digest covers anything that was written during the copy.
-        original = await self._ask(home, Step.DIGEST, message_of(self._backups.directory(part.claim)))
+        original = await self._ask(home, Step.DIGEST, old)
         if not copy.digest or copy.digest != original.digest:
             known = f": {'; '.join(original.warnings)}" if original.warnings else ""
             raise BackupError(
                 f"the copy of claim {part.claim.name} on node {part.node.name} differs from the original, "
                 f"which stays on node {home.name}{known}"
             )
-        part.warnings += original.warnings
+        # These warnings say what a backup does not keep.
+        part.warnings += () if stays else original.warnings
 
     def _check_pods(self, claim: Item) -> None:
         """Raise BackupError if a pod without a controller uses the claim, because nothing would recreate that pod."""

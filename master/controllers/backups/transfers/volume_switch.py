@@ -400,6 +400,10 @@ class VolumeSwitch:
         if is_switched(volume):
             restored = await has_epoch_changed(self._client, transfer.revision)
             disposal = evidence.disposal_of_source(target, restored=restored)
+            if disposal is Disposal.DELETE and _record_of(volume, directory) and not replication.of_volume(volume):
+                # The claim has left its replicated file system, whose copies are then deleted as a whole.
+                await self._update(volume.name, _vacated)
+                return True
         else:
             source = await self._inspect_source(volume)
             if _record_of(volume, directory) is not None and replication.of_volume(volume) is None:
@@ -455,6 +459,12 @@ def undecided(transfer: Transfer) -> str:
 def _record_of(volume: Item, directory: Directory) -> replication.Replication | None:
     """Return the replication record of the file system that a directory is in, or None if that is not replicated."""
     return replication.in_force(volume.metadata.annotations, {"local": {"path": directory.path}})
+
+
+def _vacated(volume: Item) -> Document:
+    """Return the patch which tells the nodes that their copies of a volume hold nothing that its claim needs."""
+    record = replication.record_of(volume.metadata.annotations)
+    return replication.patch_for(volume, replace(record, vacated=True)) if record is not None else {"metadata": {}}
 
 
 def _overwritten(volume: Item) -> pb.TrashEntry | None:

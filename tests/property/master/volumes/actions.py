@@ -103,7 +103,11 @@ class Actions:
             await self._request("move", self._claims_of_a_pod(), node=self._rng.choice(targets))
 
     async def convert(self):
-        await self._request("convert", self._claims_of_a_pod(), storage_class="replicated")
+        """Claims that are replicated already get one copy again."""
+        if any(replication.RECORD in annotations_of(volume) for volume in self._client.all(PERSISTENT_VOLUMES)):
+            await self._request("move", self._claims_of_a_pod(), to_class="local")
+        else:
+            await self._request("convert", self._claims_of_a_pod(), storage_class="replicated")
 
     async def restore(self):
         await self._request("restore", self._claims_of_a_pod(), overwrite=self._rng.random() < 0.8)

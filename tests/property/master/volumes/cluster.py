@@ -39,7 +39,7 @@ from tests.property.master.volumes.docker import Docker
 from tests.property.master.volumes.edges import Process, system_call
 from tests.property.master.volumes.ledger import Ledger, rows_in
 from tests.property.master.volumes.machine import Machine
-from tests.property.master.volumes.programs import COPY_TIME, transfer_into
+from tests.property.master.volumes.programs import COPY_TIME, FILLING, transfer_into
 from tests.property.master.volumes.store import Collector, Store, annotations_of, is_deleting, node_of, record_of
 from tests.property.master.volumes.trash_promises import TrashPromises
 from tests.unit.master.controllers.backups.rig import Rig, Step
@@ -191,7 +191,8 @@ class DiskRig(Rig):
             self.history.tell(f"    {name} is asked to {Step.Step.Name(request.step)} {request.directory.path}")
         answer: object = StatusError(502, Reason.INTERNAL, "its agent does not answer")
         if (agent := self.live_agents.get(name)) is not None:
-            work = {Step.BACK_UP: self._back_up, Step.RESTORE: self._fill, Step.IMPORT: self._fill}.get(request.step)
+            filling = dict.fromkeys((Step.RESTORE, Step.IMPORT, Step.COPY), self._fill)
+            work = {Step.BACK_UP: self._back_up, **filling}.get(request.step)
             call = agent.process.start(work(agent, self.machines[name], request) if work else agent.step(request))
             try:
                 await asyncio.wait([call])
@@ -220,6 +221,7 @@ class DiskRig(Rig):
     async def _fill(self, agent, machine, request):
         transfers, identity = machine.disk.transfers, request.directory.identity
         transfers[identity] = transfer_into(machine.path(request.directory.path), self.snapshots().get(request.backup))
+        FILLING.set((machine.disk, transfers[identity]))
         try:
             return await agent.step(request)
         finally:

@@ -3,6 +3,7 @@
 import asyncio
 import math
 import os
+from contextvars import ContextVar
 from pathlib import Path
 
 import msgspec
@@ -11,13 +12,17 @@ from kybern.api import errors
 from kybern.backups.errors import BackupError, NoRepositoryError
 from kybern.backups.restic import Saved, Snapshot
 from kybern.pb.v1 import node_agent_pb2 as pb
-from tests.property.master.volumes.disks import Transfer
+from tests.property.master.volumes.disks import SizedDisk, Transfer
 from tests.property.master.volumes.edges import names_in, system_call
 from tests.property.master.volumes.ledger import HEAD, number_of, rows_of
 
 # The seconds that restic and tar take, unless the destination is slow.
 COPY_TIME = 1.0
 _IDLE_TIMEOUT = 45.0
+
+
+# The disk and the transfer of the step that the current task runs.
+FILLING = ContextVar[tuple[SizedDisk, Transfer]]("filling")
 
 
 def transfer_into(directory, names=None):
@@ -110,6 +115,19 @@ class FakeTar:
         await system_call()
         for name, size in files_in(archive + piece.data).items():
             self._disk.allocate(target.path / name, size, self._disk.transfers[identity])
+
+
+async def copy_files(source, target):
+    """Replaces the two tars of a copy on one node."""
+    disk, transfer = FILLING.get()
+    await asyncio.sleep(COPY_TIME)
+    await system_call()
+    for name in (*names_in(source.path), "."):
+        status = (source.path / name).stat()
+        if name != ".":
+            disk.allocate(target.path / name, status.st_size, transfer)
+        (target.path / name).chmod(status.st_mode)
+        os.utime(target.path / name, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
 async def pack(command, take, _stderr):

@@ -119,6 +119,7 @@ def in_place(seed, on_removal, engine=None):
         "node.volumes.fs.tree.remove": observed_removal,
         "node.backup.steps.confined": _unconfined,
         "node.backup.steps.command": SimpleNamespace(run_async=_run_program),
+        "node.backup.steps.copy_files": programs.copy_files,
         "node.backup.steps.device_of": str,
         "node.backup.steps.SystemClock": LoopClock,
         "node.backup.trash_steps.packer": SimpleNamespace(run=programs.pack),

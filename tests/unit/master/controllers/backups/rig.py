@@ -264,6 +264,11 @@ class Rig(World):
             assert path not in disk
             disk[path] = (identity, next(content for backup, content in snapshots if backup.id == request.backup))
             self.unconfirmed.add(path)
+        if request.step == Step.COPY:
+            assert path not in disk
+            assert disk[request.source.path][0] == request.source.identity
+            disk[path] = (identity, disk[request.source.path][1])
+            self.unconfirmed.add(path)
         if request.step == Step.SET_ASIDE and present:
             self.trash.append(disk.pop(path)[1])
         if request.step == Step.REMOVE and present:

@@ -54,4 +54,3 @@ async def test_a_move_to_a_replicated_class_replicates_the_volume(is_converted):
         assert record(rig).whole is True
         assert rig.data() == "rows"
         assert classes(rig) == {"replicated"}
-        assert "restore it into a claim" in (await rig.run("move", to_class="local")).message

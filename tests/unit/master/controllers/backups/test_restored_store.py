@@ -61,7 +61,7 @@ async def test_a_transfer_that_had_taken_effect_is_completed_again(action, polic
 @virtual
 async def test_a_conversion_that_had_taken_effect_is_completed_again():
     async with replicating.database() as rig:
-        snapshot = await snapshot_during(rig, Step.RESTORE, "convert", storage_class="replicated")
+        snapshot = await snapshot_during(rig, Step.COPY, "convert", storage_class="replicated")
         await finish_and_write(rig)
         await restore_store(rig, snapshot)
         assert rig.data() == "newest"
@@ -71,7 +71,7 @@ async def test_a_conversion_that_had_taken_effect_is_completed_again():
 @virtual
 async def test_the_copies_of_a_forgotten_conversion_are_set_aside():
     async with replicating.database() as rig:
-        volume, claim = await snapshot_during(rig, Step.RESTORE, "convert", storage_class="replicated")
+        volume, claim = await snapshot_during(rig, Step.COPY, "convert", storage_class="replicated")
         await finish_and_write(rig)
         del volume["metadata"]["annotations"][TRANSFER], claim["metadata"]["annotations"][REQUEST]
         await restore_store(rig, (volume, claim))

@@ -66,8 +66,8 @@ def move(
 ) -> None:
     """Move claims to another node, disk or class. Their pods are stopped meanwhile.
 
-    A move to another node goes through a backup. The originals are deleted only if all copies are equal to them. A move that fails or is interrupted leaves all the
-    claims where they were.
+    A move to another node goes through a backup. The originals are deleted only if all copies are equal to them. A move
+    that fails or is interrupted leaves all the claims where they were.
     """
     if not to and not storage_class:
         raise typer.BadParameter("name a node with --to, a storage class with --class, or both")

@@ -195,7 +195,7 @@ def _fold_node_outages(causes: _Causes, nodes: Sequence[NodeFacts], stranded: Ma
 
 def _fold_ways_to_services(causes: _Causes) -> None:
     """Keep one finding for the pods of a Service that visitors do not reach, however many ways lead there."""
-    first: dict[tuple[str, tuple[str, ...]], Finding] = {}
+    first: dict[tuple[str, object], Finding] = {}
     for finding in causes.with_reason({reasons.BACKEND_UNREACHABLE, reasons.NODE_PORT_BLOCKED}):
         cause = first.setdefault(((finding.object or CLUSTER).namespace, finding.details), finding)
         if cause is not finding:

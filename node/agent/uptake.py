@@ -40,9 +40,9 @@ class Uptake:
     def _problem_now(self) -> str:
         try:
             os.close(os.open(os.devnull, os.O_RDONLY))
-        except OSError as error:
+        except OSError as refusal:
             # Each pod's probes and volumes would fail for this, and none would name the node.
-            return f"it can open no file: {error.strerror}"
+            return f"it can open no file: {refusal.strerror}"
         if not self._workers.started.is_set():
             error = self._pods.error
             return f"it cannot list them: {sentence(str(error))}" if error else "it has not finished starting"

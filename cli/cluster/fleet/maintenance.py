@@ -376,8 +376,7 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
     latest = inventory.load(request.file)
     latest = wanted if latest is None or latest == request.loaded else latest
     inventory.save(request.file, replace(latest, hosts={n: host for n, host in latest.hosts.items() if n != name}))
-    if planned_drain is not None and serving is not None:
-        await copies.wait_for(name, planned_drain.recopied, serving, wanted, report)
+    await copies.wait_for(name, planned_drain.recopied if planned_drain else (), serving, wanted, report)
     report(f"Removed {name}.")
     if not resets and any(row.name == name and row.state == "Serving" for row in state.daemons):
         report(f"{name} still runs. Switch it off, or reset it: kybern cluster remove {name}=USER@HOST")

@@ -54,13 +54,15 @@ def warning(replaced: Collection[str], single: Collection[str]) -> Iterator[str]
         yield from (f"  {claim}" for claim in single)
 
 
-async def wait_for(node: str, claims: Collection[str], master: Shell, inventory: Inventory, report: Report) -> None:
+async def wait_for(
+    node: str, claims: Collection[str], master: Shell | None, inventory: Inventory, report: Report
+) -> None:
     """Wait until the claims have two current copies without the node, or none of them is on its way there."""
     clock, waiting = asyncio.get_running_loop(), sorted(claims)
     deadline = clock.time() + _START_TIMEOUT
     if waiting:
         report(f"Waiting for the new copies of {', '.join(waiting)}. They are also made if you press Ctrl-C.")
-    while waiting and clock.time() < deadline:
+    while waiting and master is not None and clock.time() < deadline:
         await asyncio.sleep(_POLL_INTERVAL)
         try:
             records = dict(_records(await read_storage(master, inventory)))

@@ -110,6 +110,8 @@ class Agent(Around):
         for part in (request, *request.others):
             if part.HasField("directory"):
                 part.directory.path = str(self._machine.path(part.directory.path))
+        if request.HasField("source"):
+            request.source.path = str(self._machine.path(request.source.path))
         directory = Path(request.directory.path)
         await self._thawed(directory)
         try:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from kybern.command import run_async
 from tests.integration.node.ingress_proxy import Proxy, proxy_in, until
 from tests.waiting import eventually_async
 
@@ -107,3 +108,20 @@ async def test_what_the_next_agent_needs_to_find_haproxy_comes_back(proxy: Proxy
         await eventually_async(lambda: any(proxy.folder.glob(name)), "the file is back")
         await proxy.settle()
         assert main_process(proxy) == main
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")
+async def test_a_proxy_that_ends_on_a_full_disk_is_started_again(tmp_path: Path) -> None:
+    await run_async(["mount", "-t", "tmpfs", "-o", "size=4m", "none", tmp_path], timeout=30)
+    try:
+        async with proxy_in(tmp_path / "ingress") as proxy:
+            proxy.ingress("a/web", "a.test/")
+            async with proxy.agent():
+                worker = await settled_worker(proxy)
+                with pytest.raises(OSError, match="No space"):
+                    (tmp_path / "filler").write_bytes(bytes(4 << 20))
+                for pid in (main_process(proxy), worker):
+                    os.kill(pid, signal.SIGKILL)
+                await answers_again(proxy)
+    finally:
+        await run_async(["umount", "--lazy", tmp_path], timeout=30)

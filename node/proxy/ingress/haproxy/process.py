@@ -146,8 +146,10 @@ class Haproxy:
     async def _load(self, mark: Path) -> None:
         # The connections that count requests are silent between two readings.
         text = f"global\n  stats socket unix@{mark.name} mode 600 level admin\n  stats timeout 5m\n"
-        (self._folder / "loaded.new").write_text(text)
-        (self._folder / "loaded.new").replace(self._folder / _MARK)
+        # Writing in place needs no room, so an HAProxy that ends on a full disk can start again.
+        with os.fdopen(os.open(self._folder / _MARK, os.O_WRONLY | os.O_CREAT, 0o644), "w") as file:
+            file.write(text)
+            file.truncate()
         if self.running() and self._is_in_folder():
             await self._reload(mark)
             return

@@ -31,7 +31,8 @@ _PENDING_WRITE_INTERVAL = 60.0
 HANG_TIMEOUT = 45.0
 _TEST_FILE = "write-test"
 _FULL = (errno.ENOSPC, errno.EDQUOT)
-_BROKEN = (errno.EROFS, errno.EIO, errno.EUCLEAN, errno.EBADMSG, errno.ESTALE)
+# The agent itself lacks something. Any other error is the disk's.
+_EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 # These errors count only for the agent's own folder, because the agent need not have access to the runtime's folders.
 _CLOSED = (errno.EPERM, errno.EACCES, errno.ENOENT)
 
@@ -96,10 +97,10 @@ class DiskCheck:
                 if error.errno in _FULL:
                     full = full or folder
                     self._spaces[folder] = await self._prober.run(folder, partial(space_of, folder))
-                elif error.errno in _BROKEN or (own and error.errno in _CLOSED):
-                    broken = f"{folder} takes no writes: {error.strerror}"
-                elif error.errno not in _CLOSED:
+                elif error.errno in _EXHAUSTED:
                     raise
+                elif own or error.errno not in _CLOSED:
+                    broken = f"{folder} takes no writes: {error.strerror}"
             if broken:
                 break
         if broken or full:

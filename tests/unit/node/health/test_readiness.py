@@ -60,7 +60,8 @@ def test_a_read_only_disk_makes_the_node_not_ready_and_leaves_its_pods_running(
 
 
 @pytest.mark.parametrize(
-    ("number", "kind", "status"), [(errno.EIO, "Ready", "False"), (errno.ENOSPC, "DiskPressure", "True")]
+    ("number", "kind", "status"),
+    [(errno.EIO, "Ready", "False"), (errno.EFBIG, "Ready", "False"), (errno.ENOSPC, "DiskPressure", "True")],
 )
 def test_an_idle_disk_is_written_once_an_hour_and_a_failed_write_is_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int, kind: str, status: str

@@ -6,6 +6,8 @@ one without its end does not. After an upgrade the next version reads the file, 
 
 from __future__ import annotations
 
+import asyncio
+import logging
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -28,6 +30,9 @@ from node.network.local_pods import LocalPods
 from node.network.settings import NetworkSettings
 from node.standby.extension import Caller
 
+log = logging.getLogger(__name__)
+
+_RETRY_INTERVAL = 10.0
 _STORED = ("records",)
 _SETTINGS = "settings"
 _CALLER = "caller"
@@ -82,6 +87,7 @@ class Recorder:
         self._informers = {str(kind): informers.of(kind) for kind in _KINDS}
         # The bytes that may still be appended; None while nothing is recorded.
         self._room: int | None = None
+        self._retry: asyncio.TimerHandle | None = None
         for table, informer in self._informers.items():
             informer.on_change(partial(self._on_object, table))
         pods.on_change(self._on_pod)
@@ -148,13 +154,19 @@ class Recorder:
         if self._room is None:
             return
         line = make()
-        room, self._room = self._room - len(line), 0
-        if room < 0:
-            self.start()
-            return
-        # If this fails there is no room left, so the next change writes everything.
-        _write(self._store.get(_STORED)[0], line)
-        self._room = room
+        self._room -= len(line)
+        try:
+            if self._room < 0:
+                self.start()
+            else:
+                _write(self._store.get(_STORED)[0], line)
+        except OSError as error:
+            log.warning("the records for the agent's stand-in cannot be written: %s", error)
+            # Without any room left, the next attempt writes everything.
+            self._room = -1
+            if self._retry is not None:
+                self._retry.cancel()
+            self._retry = asyncio.get_running_loop().call_later(_RETRY_INTERVAL, self._append, bytes)
 
 
 def read(store: FdStore) -> tuple[Settings, dict[str, list[bytes]]]:

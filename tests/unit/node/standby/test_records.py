@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 from contextlib import closing
 from ipaddress import IPv4Address
+from unittest import mock
 
 from kybern.api import resources
 from kybern.api.records.compose.docker_network import DOCKER_DNS
@@ -16,6 +18,7 @@ from kybern.clock import run_virtual
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster, ClusterDns
 from kybern.key import Key
+from kybern.problems import problems
 from node.network.linux.fd_store import FdStore
 from node.network.local_pods import LocalPods
 from node.standby import records
@@ -57,6 +60,26 @@ def test_they_follow_every_change_stay_bounded_and_survive_a_kill_in_mid_line() 
         assert os.fstat(file).st_size < 1_500_000
         for task in tasks:
             task.cancel()
+
+    with closing(FdStore()) as store:
+        run_virtual(main(store))
+
+
+def test_a_change_that_could_not_be_written_is_made_up_for_and_is_no_finding() -> None:
+    async def main(store: FdStore) -> None:
+        client = FakeClient()
+        informers = Informers(client)
+        recorder = records.Recorder(store, SETTINGS, [], LiveSettings(Cluster()), informers, LocalPods())
+        running = asyncio.create_task(informers.run())
+        await informers.synced()
+        recorder.start()
+        with mock.patch.object(records, "_write", side_effect=OSError(errno.EFBIG, "File too large")):
+            client.put(resources.SERVICES, service_document("web", "10.96.1.1"))
+            await asyncio.sleep(25)
+        await asyncio.sleep(15)
+        assert len(records.read(store)[1]["services"]) == 1
+        assert not problems().current()
+        running.cancel()
 
     with closing(FdStore()) as store:
         run_virtual(main(store))

@@ -248,7 +248,7 @@ NODE_STATUS_REFUSED = _reason("NodeStatusRefused")
 POD_STATUS_REFUSED = _reason("PodStatusRefused")
 # The Node lacks labels of `node.yaml`, because the API does not take them from a node.
 NODE_LABELS_REFUSED = _reason("NodeLabelsRefused")
-# No packets get through between the pods of two nodes.
+# No packets get through between the pods of two nodes, or they take over 0.6 s there and back.
 POD_NETWORK_BROKEN = _reason("PodNetworkBroken")
 # Only small ones do.
 LARGE_PACKETS_LOST = _reason("LargePacketsLost")

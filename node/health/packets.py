@@ -15,7 +15,8 @@ import select
 import socket
 import struct
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
@@ -27,6 +28,11 @@ from node.network.settings import DNS_PORT
 
 # Seconds that an answer may take.
 TIMEOUT = 1.5
+# An answer that takes longer than this is late: no distance on Earth accounts for it. It is awaited for longer.
+LATE = 0.6
+_LATE_TIMEOUT = 3.0
+# Seconds between two measurements, so that they do not fall into one good moment of a path that stalls.
+_PAUSE = 0.7
 # The port of traceroute, where nothing listens.
 _PORT = 33434
 # In linux/in.h and linux/in6.h: never fragment.
@@ -59,11 +65,12 @@ _PROTOCOLS = {
 
 
 class Reach(enum.IntEnum):
-    """The result of probing a peer: no packets arrive, only small packets, or packets of the full MTU too."""
+    """The result of probing a peer: no packets arrive, only small ones, all but late, or all."""
 
     NONE = 0
     SMALL = 1
-    ALL = 2
+    LATE = 2
+    ALL = 3
 
 
 def reach(
@@ -83,6 +90,21 @@ def reach(
     return found | _exchange(
         [(p, p.pods[n], kind) for p in missing for n in (2, 1) for kind in kinds], gateway, ipv6, relayed
     )
+
+
+def late(peers: Sequence[Peer], gateway: IPv4Address, relayed: Collection[str] = ()) -> set[Peer]:
+    """Return the peers whose answers to the node come late in two of three tries.
+
+    A lost answer does not count, because kernels limit the rate of such answers.
+    """
+    delays = Counter[Peer]()
+    for number in range(3):
+        # After two tries, only the peers with one late answer are in doubt.
+        if not (tries := [(peer, peer.pods[2], Reach.SMALL) for peer in peers if number < 2 or delays[peer] == 1]):
+            break
+        time.sleep(_PAUSE if number else 0)
+        delays.update(peer for peer, _, took in _answers(tries, gateway, None, relayed, _LATE_TIMEOUT) if took > LATE)
+    return {peer for peer, count in delays.items() if count >= 2}
 
 
 def resolves(server: IPv4Address, name: Labels) -> bool:
@@ -106,15 +128,26 @@ def _exchange(
     relayed: Collection[str],
 ) -> dict[Peer, Reach]:
     """Send one round of probe packets, and return the best result of each peer that sent an ICMP reply."""
+    answers = sorted(_answers(tries, gateway, ipv6, relayed, TIMEOUT), key=lambda answer: answer[1])
+    return {peer: kind for peer, kind, _ in answers}
+
+
+def _answers(
+    tries: Iterable[tuple[Peer, IPv4Address, Reach]],
+    gateway: IPv4Address | None,
+    ipv6: Ipv6Ranges | None,
+    relayed: Collection[str],
+    timeout: float,
+) -> Iterator[tuple[Peer, Reach, float]]:
+    """Send one round of probe packets. Yield each that has arrived, with the seconds until its ICMP reply."""
 
     def translated(address: IPv4Address) -> _Address:
         """Return the IPv6 counterpart of an address when IPv6 is probed, and otherwise the address itself."""
         return (ipv6.address(address) if ipv6 is not None else None) or address
 
     protocol = _PROTOCOLS[4 if ipv6 is None else 6]
-    found: dict[Peer, Reach] = {}
     waiting: dict[int, tuple[socket.socket, Peer, Reach]] = {}
-    poll, deadline = select.poll(), time.monotonic() + TIMEOUT
+    poll = select.poll()
     with contextlib.ExitStack() as stack:
         for peer, target, kind in tries:
             sock = stack.enter_context(socket.socket(protocol.family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
@@ -126,13 +159,13 @@ def _exchange(
                 _send(sock, protocol, translated(target), kind, gateway and translated(gateway))
                 poll.register(sock, select.POLLERR)
                 waiting[sock.fileno()] = sock, peer, kind
-        while waiting and (left := deadline - time.monotonic()) > 0:
+        sent = time.monotonic()
+        while waiting and (left := sent + timeout - time.monotonic()) > 0:
             for descriptor, _ in poll.poll(1000 * left):
                 poll.unregister(descriptor)
                 sock, peer, kind = waiting.pop(descriptor)
                 if _has_arrived(sock, protocol, (peer.address, translated(peer.pods[1]))):
-                    found[peer] = max(kind, found.get(peer, Reach.NONE))
-    return found
+                    yield peer, kind, time.monotonic() - sent
 
 
 def _send(sock: socket.socket, protocol: _Protocol, target: _Address, kind: Reach, gateway: _Address | None) -> None:

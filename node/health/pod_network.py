@@ -91,7 +91,7 @@ def findings_of(
         cause = f"Packets of pod {pod} do not get to {several(blocked)}, but those of the node itself do."
         step = on_node(f"look for a firewall rule that drops forwarded packets of {settings.pods}", _SEE_RULES)
         yield Finding(reasons.POD_TRAFFIC_BLOCKED, cause, step)
-    for kind in (Reach.NONE, Reach.SMALL):
+    for kind in (Reach.NONE, Reach.SMALL, Reach.LATE):
         lost = [peer for peer, reach in reached.items() if reach is kind and peer.name not in blocked]
         if len(lost) == len(reached) > 1:
             yield _packet_loss(
@@ -102,12 +102,17 @@ def findings_of(
         for peer in lost:
             blamed = peer.name if len(reached) > 1 else max(peer.name, settings.node)
             other = settings.node if blamed == peer.name else peer.name
-            yield _packet_loss(kind, blamed, [other], _firewall_advice(settings, [peer], sealed))
+            finding = _packet_loss(kind, blamed, [other], _firewall_advice(settings, [peer], sealed))
+            yield finding if len(reached) > 1 else replace(finding, affected=(Ref("Node", other),))
 
 
 def _packet_loss(kind: Reach, blamed: str, others: Sequence[str], to_open: Next) -> Finding:
-    """Return the finding that all packets, or only large packets, get lost between one node and some others."""
+    """Return the finding that all packets, or large ones, get lost between a node and others, or are late."""
     pods = f"the pods of node {blamed} and those of {several(others)}"
+    if kind is Reach.LATE:
+        cause = f"Packets between {pods} take over {packets.LATE} s there and back, so requests time out."
+        step = Next("On these nodes, look for an overloaded link, or a wireguard-go that lacks CPU time", "top")
+        return Finding(reasons.POD_NETWORK_BROKEN, cause, step, Ref("Node", blamed))
     if kind is Reach.SMALL:
         cause = f"Large packets get lost between {pods}, so connections hang: the network's MTU is below the hosts'."
         step = Next("On these nodes, lower the MTU of the interface to what the network carries", "ip link")
@@ -191,6 +196,12 @@ class PodNetworkCheck:
     ) -> list[Finding]:
         """Probe over IPv4 and, if that works, over IPv6, and return the findings. Blocks."""
         found, ipv6 = self._probe_family(peers, pods, gateway, None), self._settings.ipv6
+        if not any(finding.reason == reasons.POD_NETWORK_BROKEN for finding in found) and (
+            late := packets.late(peers, gateway, self._relayed())
+        ):
+            # Whatever else has failed may have been too late as well.
+            outcome = Outcome({peer: Reach.LATE if peer in late else Reach.ALL for peer in peers}, dns=True)
+            return list(findings_of(self._settings, (), outcome, None))
         if not found and ipv6 is not None:
             found = [_of_ipv6(finding, ipv6) for finding in self._probe_family(peers, pods, gateway, ipv6)]
         if found and firewalls.active() == firewalls.FIREWALLD:
@@ -229,7 +240,10 @@ class PodNetworkCheck:
 
     def _probe(self, peers: Sequence[Peer], gateway: IPv4Address | None, ipv6: Ipv6Ranges | None) -> Outcome:
         """Probe the peers and the cluster DNS from the calling thread's network namespace."""
-        relayed = {plan.peer.name for plan in self._stack.paths.plans if plan.path and plan.path.via}
-        reached = packets.reach(peers, gateway=gateway, ipv6=ipv6, relayed=relayed)
+        reached = packets.reach(peers, gateway=gateway, ipv6=ipv6, relayed=self._relayed())
         # The cluster DNS has only an IPv4 address.
         return Outcome(reached, ipv6 is not None or packets.resolves(self._settings.dns, self._name))
+
+    def _relayed(self) -> set[str]:
+        """Return the names of the peers that are reached by way of a third node."""
+        return {plan.peer.name for plan in self._stack.paths.plans if plan.path and plan.path.via}

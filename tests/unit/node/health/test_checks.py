@@ -29,7 +29,7 @@ from node.connection.stream import State, clock_lead
 from node.disk.space import Space, shortage_of
 from node.dns import upstream, wire
 from node.dns.records import Rcode, Type
-from node.health import certificate, claims, devices, volumes
+from node.health import certificate, claims, devices, packets, volumes
 from node.health.masters import MasterCheck
 from node.health.packets import Reach
 from node.health.pod_network import ISOLATED, Outcome, findings_of, peers_to_try
@@ -164,6 +164,24 @@ def test_all_nodes_blame_the_same_one(size: int) -> None:
         outcome = Outcome(peers, dns=True)
         blamed |= {(f.reason, f.object) for f in findings_of(settings(own.name), [outcome], outcome, Key("a", "p"))}
     assert blamed == {("PodNetworkBroken", Ref("Node", "n2"))}
+
+
+@pytest.mark.parametrize(
+    ("delays", "is_late"),
+    [([0.01, 0.3], False), ([1.5, 0.01, 0.01], False), ([0.01, 1.3, 1.3], True), ([2, 1], True), ([None, None], False)],
+)
+def test_a_peer_is_late_if_two_of_three_answers_are(monkeypatch, delays, is_late) -> None:
+    (peer,), left = peers_of([node(2)], "n1"), list(delays)
+    monkeypatch.setattr(packets, "_PAUSE", 0)
+    monkeypatch.setattr(packets, "_answers", lambda *_: [(peer, Reach.SMALL, d) for d in [left.pop(0)] if d])
+    assert (packets.late([peer], IPv4Address("10.244.1.1")), left) == ({peer} if is_late else set(), [])
+
+
+def test_a_late_path_between_the_only_two_nodes_names_both() -> None:
+    outcome = Outcome(dict.fromkeys(peers_of([node(2)], "n1"), Reach.LATE), dns=True)
+    (finding,) = findings_of(settings("n1"), (), outcome, None)
+    assert (finding.object, finding.affected) == (Ref("Node", "n2"), (Ref("Node", "n1"),))
+    assert "take over 0.6 s" in finding.cause
 
 
 def test_silent_name_servers_count_only_where_they_are_needed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

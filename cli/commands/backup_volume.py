@@ -52,7 +52,7 @@ def run_backup(
 ) -> None:
     """Back claims up now, with the hooks of the pods that use them.
 
-    The other claims of such a pod, and of the same Compose project, are backed up at the same moment.
+    The other claims of such a pod, and of the same Compose project or StatefulSet, are backed up at the same moment.
 
     The destination is a setting: kybern config set volume_backup.destination=/mnt/backup
     """

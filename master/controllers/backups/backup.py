@@ -1,4 +1,4 @@
-"""Backs up the claims of a pod or a Compose project, and checks that the backups would outlive their node.
+"""Backs up the claims of a pod, a Compose project or a StatefulSet, and checks that the backups outlive their node.
 
 `Backups.run` is called when a claim's schedule is due, when a user asks, and during a move. It goes through these
 steps:
@@ -33,7 +33,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.api.records import record_json
 from kybern.api.records.backups import namespace_uids, volume_backups
 from kybern.api.records.backups.volume_backups import LAST_BACKUP, UNFINISHED, Backup, LastBackup, Unfinished
-from kybern.api.records.backups.volume_transfers import MAX_GROUP, Directory, kept_annotations
+from kybern.api.records.backups.volume_transfers import Directory, kept_annotations
 from kybern.api.records.replication import Replication, of_volume
 from kybern.api.types import Node, Pod
 from kybern.backups import retention, schedule
@@ -210,7 +210,7 @@ class Backups:
         scheduled: bool = False,
         tidy_later: bool = False,
     ) -> LastBackup:
-        """Back up a claim together with the claims of its pods, of its project and in `along`.
+        """Back up a claim together with the claims of its pods, its project and its StatefulSet, and those in `along`.
 
         The outcome is recorded on each claim, but only a failure of `claim` itself is raised.
 
@@ -429,9 +429,10 @@ class Backups:
             if (other.name in along or not schedule.is_left_out(other)) and self._has_data(other)
         } | {claim.name: claim}
         pods = {pod.uid: pod for one in claims.values() for pod in self.caches.pods_of(one.key) if pod.spec.node_name}
-        names = moments.of_one_moment([claim.name, *along], claims.values(), pods.values())
+        sets = self.caches.sets_in(claim.namespace)
+        names = moments.of_one_moment([claim.name, *along], claims.values(), pods.values(), sets)
         moment, nodes = Moment(secrets.token_hex(8) if len(names) > 1 else "", names), {}
-        for member in (claims[name] for name in names[:MAX_GROUP]):
+        for member in (claims[name] for name in moments.batch(names, pods.values())):
             node = None
             try:
                 _, node = self.source(member)

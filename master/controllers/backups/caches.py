@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from kybern.api.records.backups import namespace_uids
 from kybern.api.types import Namespace, Node, Pod
+from kybern.api.types.workloads import StatefulSet
 from kybern.client.informer import Informer
 from kybern.key import Key
 from master.controllers.util import indices
@@ -22,9 +24,11 @@ class ClusterCaches:
     nodes: Informer[Node]
     pods: Informer[Pod]
     namespaces: Informer[Namespace]
+    sets: Informer[StatefulSet]
 
     def __post_init__(self) -> None:
         indices.by_claim(self.pods)
+        indices.by_namespace(self.sets)
 
     def lineage(self, name: str) -> frozenset[str]:
         """Return the namespace UIDs whose data the namespace with this name owns; empty if it does not exist.
@@ -37,6 +41,10 @@ class ClusterCaches:
     def claims_in(self, namespace: str) -> list[Item]:
         """Return a namespace's claims, in the order of their last change."""
         return sorted((c for c in self.claims.all() if c.namespace == namespace), key=lambda c: c.revision)
+
+    def sets_in(self, namespace: str) -> Collection[StatefulSet]:
+        """Return a namespace's StatefulSets."""
+        return indices.in_namespace(self.sets, namespace)
 
     def volume_of(self, claim: Item) -> Item | None:
         """Return the volume that is bound to a claim, or None.

@@ -13,12 +13,14 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from kybern.api import resources
+from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.storage import STORAGE_CLASSES
 from kybern.api.records.backups import backup_state
 from kybern.api.records.backups.volume_backups import PASSWORD_SECRET
 from kybern.api.records.backups.volume_transfers import PROVISIONAL, REQUEST, TRANSFER
 from kybern.api.types import ConfigMap, Object
+from kybern.api.types.workloads import StatefulSet
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.client.informer import Informer
@@ -71,6 +73,7 @@ class VolumeBackupController(Controller):
             nodes=self.read(kinds.NODES),
             pods=self.read(kinds.PODS),
             namespaces=self.read(kinds.NAMESPACES),
+            sets=self.read(Kind(STATEFUL_SETS, StatefulSet)),
         )
 
     @property

@@ -1,16 +1,19 @@
 """Decides which claims are to be read at one moment, and judges afterwards which of them were. Pure.
 
-Claims whose files must agree, such as a project's database and its uploads, form a `Moment`. A moment is split into
-parties that share no pod, so that a small cache is not paused while a large database is copied. `backup.py` sends one
-request for each party, and the parties wait for each other at a barrier (`barrier.py`).
+Claims whose files must agree form a `Moment`: a project's database and its uploads, or the members of a StatefulSet. A
+moment is split into parties that share no pod, so that a small cache is not paused while a large database is copied.
+`backup.py` sends one request for each party, and the parties wait for each other at a barrier (`barrier.py`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from kybern.api.records.backups.volume_transfers import MAX_GROUP
 from kybern.api.types import Node, Pod
+from kybern.api.types.workloads import StatefulSet
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.backups.consistency import NOT_ONE_MOMENT
 from kybern.formatting import several
@@ -86,17 +89,54 @@ class Moment:
         return [f"{NOT_ONE_MOMENT} with {several(apart)}: {reasons[0]}"]
 
 
-def of_one_moment(asked: Sequence[str], claims: Collection[Item], pods: Collection[Pod]) -> list[str]:
+def of_one_moment(
+    asked: Sequence[str], claims: Collection[Item], pods: Collection[Pod], sets: Iterable[StatefulSet]
+) -> list[str]:
     """Return the first claim in `asked`, followed by all `claims` that must be read at one moment with it.
 
-    Claims belong together if they are asked for together, are of one Compose project, or one pod may write to both.
+    Claims belong together if they are asked for together, are of one Compose project or one StatefulSet, or one pod may
+    write to both.
     """
-    projects: dict[str, set[str]] = {}
+    groups: dict[tuple[str, str], set[str]] = defaultdict(set)
     owned = [*((claim.metadata, {claim.name}) for claim in claims), *((pod.metadata, written_by(pod)) for pod in pods)]
     for metadata, names in owned:
         if project := metadata.labels.get(LABEL_COMPOSE_PROJECT):
-            projects.setdefault(project, set()).update(names)
-    return _linked(asked[0], [set(asked), *projects.values(), *map(written_by, pods)], {c.name for c in claims})
+            groups["project", project] |= names
+    for pod in pods:
+        if pod.controller is not None and pod.controller.kind == "StatefulSet":
+            groups["set", pod.controller.uid] |= written_by(pod)
+    numbered: dict[str, list[tuple[int, str]]] = defaultdict(list)
+    for claim in claims:
+        stem, _, number = claim.name.rpartition("-")
+        if number.isdecimal() and number == str(int(number)):
+            numbered[stem].append((int(number), claim.name))
+    for owner in sets:
+        # A member counts by its claim's name too, because it has no pod while it is replaced or its node is lost. One
+        # that was scaled down stays out: nothing writes to it, and its node may be gone for good. A set that is scaled
+        # to zero is only stopped, so all of its claims count.
+        groups["set", owner.uid].update(
+            name
+            for template in owner.spec.volume_claim_templates
+            for ordinal, name in numbered[f"{(template.get('metadata') or {}).get('name')}-{owner.name}"]
+            if not owner.spec.replicas or 0 <= ordinal - owner.spec.ordinals.start < owner.spec.replicas
+        )
+    eligible = [asked[0], *(claim.name for claim in claims)]
+    return next(_linked(eligible, [set(asked), *groups.values(), *map(written_by, pods)]))
+
+
+def batch(names: Sequence[str], pods: Collection[Pod]) -> list[str]:
+    """Return the first claim in `names`, followed by as many of the others as one moment may have.
+
+    More than `MAX_GROUP` claims are cut into batches that do not depend on which claim is first. Otherwise the backup
+    of each further claim would pause the same pods again.
+    """
+    batches: list[list[str]] = [[]]
+    for part in _linked(sorted(names), map(held_by, pods)):
+        if len(batches[-1]) + len(part) > MAX_GROUP:
+            batches.append([])
+        batches[-1] += part
+    own = next(set(each) for each in batches if names[0] in each)
+    return [name for name in names if name in own][:MAX_GROUP]
 
 
 def split(nodes: Mapping[str, str], pods: Collection[Pod]) -> list[list[str]]:
@@ -104,20 +144,27 @@ def split(nodes: Mapping[str, str], pods: Collection[Pod]) -> list[list[str]]:
 
     `nodes` has each claim's node, by the claim's name.
     """
-    left, parts = dict(nodes), []
-    while left:
-        first, node = next(iter(left.items()))
-        parts.append(part := _linked(first, map(held_by, pods), {name for name in left if left[name] == node}))
-        left = {name: left[name] for name in left if name not in part}
-    return parts
+    links: dict[tuple[int, str], set[str]] = defaultdict(set)
+    for number, pod in enumerate(pods):
+        for name in held_by(pod) & nodes.keys():
+            links[number, nodes[name]].add(name)
+    return list(_linked(nodes, links.values()))
 
 
-def _linked(first: str, links: Iterable[set[str]], eligible: set[str]) -> list[str]:
-    """Return `first`, and the eligible names that share a set with it, directly or through other eligible names."""
-    sets, group, unvisited = list(links), {first}, [first]
-    while unvisited:
-        visited = unvisited.pop()
-        added = {name for names in sets if visited in names for name in names & eligible} - group
-        group |= added
-        unvisited += added
-    return [first, *sorted(group - {first})]
+def _linked(names: Collection[str], links: Iterable[set[str]]) -> Iterator[list[str]]:
+    """Yield the groups of names that share a link, directly or through other names. Each begins with its earliest."""
+    unfollowed = dict(enumerate(links))
+    links_of: dict[str, list[int]] = defaultdict(list)
+    for number, link in unfollowed.items():
+        for name in link:
+            links_of[name].append(number)
+    left = set(names)
+    for first in (name for name in names if name in left):
+        left.remove(first)
+        group = [first]
+        for name in group:
+            for number in links_of[name]:
+                added = unfollowed.pop(number, set()) & left
+                left -= added
+                group += added
+        yield [first, *sorted(group[1:])]

@@ -1,4 +1,4 @@
-"""The claims of a project are read at one moment, or marked. The nodes' seats are real, and their reading is not."""
+"""The claims of a project or a StatefulSet are read at one moment, or marked. Of the nodes, only the seats are real."""
 
 import asyncio
 import contextlib
@@ -11,10 +11,15 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_IDENTITY
 from kybern.api.records.backups.volume_backups import SCHEDULE
+from kybern.api.records.backups.volume_transfers import MAX_GROUP
+from kybern.api.types import Pod
+from kybern.api.types.workloads import StatefulSet
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.backups import consistency, marks, retention
 from kybern.backups.errors import BackupError
 from kybern.clock import run_virtual
+from master.controllers.backups import moments
+from master.controllers.util.volumes import Item
 from node.backup.barrier import Seats, Stage
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.master.controllers.backups.rig import Rig, Step
@@ -23,11 +28,14 @@ A, B, C = CLAIMS = tuple(f"data-db-{number}" for number in range(3))
 
 
 class Project(Rig):
-    """Three pods on three nodes, each with a claim. `trouble` says what is wrong with the last."""
+    """Three pods on three nodes, each with a claim. `trouble` says what is wrong with the last.
 
-    def __init__(self, trouble=""):
+    Either the label of a Compose project ties the claims together, or with `is_set` the pods' StatefulSet.
+    """
+
+    def __init__(self, trouble="", *, is_set=False):
         super().__init__()
-        self.trouble, self.seats = trouble, Seats()
+        self.trouble, self.is_set, self.seats = trouble, is_set, Seats()
         # By claim, when each of its pauses began and ended.
         self.pauses = {name: list[tuple[float, float]]() for name in CLAIMS}
 
@@ -41,8 +49,12 @@ class Project(Rig):
                 self.disks[self.node(name)][self.path(name)] = ("first", "rows")
                 patch = {"metadata": {"annotations": {VOLUME_IDENTITY: "first"}}}
                 await self.client.patch(PERSISTENT_VOLUMES, self.volume(name)["metadata"]["name"], patch)
-                patch = {"metadata": {"labels": {LABEL_COMPOSE_PROJECT: "shop" if name in labelled else name}}}
+                project = "shop" if name in labelled and not self.is_set else name
+                patch = {"metadata": {"labels": {LABEL_COMPOSE_PROJECT: project}}}
                 await self.client.patch(PERSISTENT_VOLUME_CLAIMS, name, patch, NAMESPACE)
+            if not self.is_set:
+                await self.client.delete(STATEFUL_SETS, "db", NAMESPACE, propagation="Orphan")
+                await asyncio.sleep(5)
             if self.trouble == "lost":
                 await self.lose(self.node(C))
             yield self
@@ -81,10 +93,10 @@ class Project(Rig):
         return marks.classify([one for one, _ in self.repositories["/mnt/backup/default", ""].snapshots]).backups
 
 
-@pytest.mark.parametrize("trouble", ["", "late once"])
-def test_a_schedule_reads_a_project_once_and_at_one_moment(trouble):
+@pytest.mark.parametrize(("trouble", "is_set"), [("", False), ("late once", False), ("", True)])
+def test_a_schedule_reads_a_project_or_a_stateful_set_once_and_at_one_moment(trouble, is_set):
     async def story():
-        async with Project(trouble).started() as rig:
+        async with Project(trouble, is_set=is_set).started() as rig:
             for name in CLAIMS:
                 await rig.annotate(SCHEDULE, "@every 10m", name)
             await asyncio.sleep(900)
@@ -124,6 +136,62 @@ def test_the_others_go_on_without_a_claim_in_trouble_and_are_marked(trouble, rea
             assert [backup.apart for backup in rig.backups() if backup.claim == C] == [(A, B)] * is_saved
 
     run_virtual(story())
+
+
+@pytest.mark.parametrize("trouble", ["late", "lost"])
+def test_a_stateful_set_goes_on_without_a_member_in_trouble_and_is_marked(trouble):
+    async def story():
+        async with Project(trouble, is_set=True).started() as rig:
+            await rig.submit("backup")
+            await asyncio.sleep(400)
+            marked = [(consistency.word(backup), backup.apart) for backup in rig.backups() if backup.claim != C]
+            assert marked == [("alone", (C,))] * 2
+            assert len(rig.pauses[A]) <= 3
+            assert all(end - start < consistency.MAX_AUTOMATIC_PAUSE for start, end in rig.pauses[A])
+
+    run_virtual(story())
+
+
+@pytest.mark.parametrize(("replicas", "saved"), [(2, [A, B]), (0, [A, B, C])])
+def test_a_scaled_down_member_stays_out_unless_the_whole_stateful_set_is_stopped(replicas, saved):
+    async def story():
+        async with Project(is_set=True).started() as rig:
+            await rig.client.patch(STATEFUL_SETS, "db", {"spec": {"replicas": replicas}}, NAMESPACE)
+            await asyncio.sleep(120)
+            await rig.run("backup")
+            assert [(backup.claim, backup.apart) for backup in rig.backups()] == [(name, ()) for name in saved]
+
+    run_virtual(story())
+
+
+def member(owner: str, *claims: str) -> Pod:
+    """A pod of a StatefulSet that writes to these claims."""
+    spec = {
+        "containers": [{"name": "db", "volumeMounts": [{"name": name, "mountPath": f"/{name}"} for name in claims]}],
+        "volumes": [{"name": name, "persistentVolumeClaim": {"claimName": name}} for name in claims],
+    }
+    reference = {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": owner, "uid": owner, "controller": True}
+    return msgspec.convert({"metadata": {"ownerReferences": [reference]}, "spec": spec}, Pod)
+
+
+def test_a_member_counts_without_its_pod_and_while_it_is_being_scaled_down():
+    spec = {"replicas": 2, "ordinals": {"start": 1}, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}
+    sets = [msgspec.convert({"metadata": {"name": "db", "uid": "db"}, "spec": spec}, StatefulSet)]
+    names = [*(f"data-db-{number}" for number in range(5)), "data-db-01", "data-db-1-1", "shared"]
+    claims = [msgspec.convert({"metadata": {"name": name}}, Item) for name in names]
+    pods = [member("db", "data-db-3", "shared"), member("db-1", "data-db-1-1")]
+    assert moments.of_one_moment(["data-db-2"], claims, pods, sets) == ["data-db-2", "data-db-1", "data-db-3", "shared"]
+
+
+def test_a_large_set_is_read_in_fixed_batches_that_part_no_pod():
+    own = [[f"{kind}-db-{number}" for kind in ("data", "log", "wal")] for number in range(50)]
+    names, pods = [name for claims in own for name in claims], [member("db", *claims) for claims in own]
+    batches = {name: moments.batch([name, *sorted(set(names) - {name})], pods) for name in names}
+    assert all(batch[0] == name for name, batch in batches.items())
+    # So one round of backups pauses each pod once.
+    assert sorted(map(len, set(map(frozenset, batches.values())))) == [24, 63, 63]
+    assert all(set(claims) <= set(batches[claims[0]]) for claims in own)
+    assert len(moments.batch(names, [member("db", *names)])) == MAX_GROUP
 
 
 def test_a_long_upload_after_the_pause_does_not_part_the_claims():

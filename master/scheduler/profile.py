@@ -6,7 +6,6 @@ gives them arguments, and names others by module and class.
 
 from __future__ import annotations
 
-import importlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -19,6 +18,7 @@ from master.scheduler.equivalence_cache import EquivalenceCache, is_node_local
 from master.scheduler.plugins import base
 from master.scheduler.plugins.base import Change, Handle, Preemption
 from master.scheduler.plugins.nodes import ImageLocality, NodeAffinity, NodeUnschedulable, TaintToleration
+from master.scheduler.plugins.own import OwnPlugin
 from master.scheduler.plugins.preemption import Budgets, DefaultPreemption
 from master.scheduler.plugins.queueing import DefaultBinder, DynamicResources, PrioritySort, SchedulingGates
 from master.scheduler.plugins.resources import NodePorts, NodeResourcesBalancedAllocation, NodeResourcesFit, Shares
@@ -85,7 +85,7 @@ def make_plugins(settings: SchedulerProfile, handle: Handle, shared: Shared) -> 
     """The plugins of a profile.
 
     Raises:
-        ValueError: a name that is not known, a module that cannot be loaded, or an argument that does not fit.
+        ValueError: an unknown name, a plugin that cannot be loaded or called, or an argument that does not fit.
     """
     for name in (*settings.disabled, *settings.weights, *settings.arguments):
         if name not in TABLE and name not in settings.enabled:
@@ -96,8 +96,8 @@ def make_plugins(settings: SchedulerProfile, handle: Handle, shared: Shared) -> 
             continue
         own = replace(handle, arguments=settings.arguments.get(name, {}))
         try:
-            plugin = TABLE[name](own, shared) if name in TABLE else _load(name)(own)
-        except (ImportError, AttributeError, TypeError, ValueError) as error:
+            plugin: Any = TABLE[name](own, shared) if name in TABLE else OwnPlugin(name, own)
+        except Exception as error:
             raise ValueError(f"profile {settings.name}: plugin {name}: {error}") from error
         if name in settings.weights:
             plugin.weight = settings.weights[name]
@@ -114,17 +114,16 @@ def check_profiles(settings: SchedulerConfig) -> None:
     names = [profile.name for profile in settings.profiles]
     if not names or len(set(names)) != len(names) or "" in names:
         raise ValueError(f"profiles: there must be one at least, each with a name of its own, not {names}")
-    for profile in settings.profiles:
-        if not any(isinstance(p, base.BindPlugin) for p in make_plugins(profile, Handle(), Shared())):
-            raise ValueError(f"profile {profile.name}: no plugin binds pods; keep DefaultBinder or enable your own")
-
-
-def _load(name: str) -> Callable[[Handle], Any]:
-    module, colon, attribute = name.partition(":")
-    if not colon:
-        raise ValueError("a plugin of your own is named as module:Class")
-    factory: Callable[[Handle], Any] = getattr(importlib.import_module(module), attribute)
-    return factory
+    profiles = {each.name: Profile(make_plugins(each, Handle(), Shared()), Handle()) for each in settings.profiles}
+    in_force = [_name(plugin) for plugin in profiles[names[0]].sorts[:1]]
+    for name, profile in profiles.items():
+        if not profile.binds:
+            raise ValueError(f"profile {name}: no plugin binds pods; keep DefaultBinder or enable your own")
+        if ignored := [p.name for p in profile.sorts if isinstance(p, OwnPlugin) and p.name not in in_force]:
+            raise ValueError(
+                f"profile {name}: plugin {ignored[0]}: all profiles share one queue, "
+                "so only one plugin may have `order`, and the first profile must enable it"
+            )
 
 
 class Profile:
@@ -134,6 +133,8 @@ class Profile:
         self._rng = handle.rng
         self.plugins = tuple(plugins)
         self.sorts = [p for p in self.plugins if isinstance(p, base.QueueSortPlugin)]
+        # Only the first one orders the queue, so a plugin of the administrator's replaces the default.
+        self.sorts.sort(key=lambda p: isinstance(p, PrioritySort))
         self.pre_enqueues = [p for p in self.plugins if isinstance(p, base.PreEnqueuePlugin)]
         self.filters = [p for p in self.plugins if isinstance(p, base.FilterPlugin)]
         self.scores = [p for p in self.plugins if isinstance(p, base.ScorePlugin)]
@@ -199,9 +200,12 @@ class Profile:
 
     def make_room(self, pod: PodInfo, snapshot: Snapshot) -> Preemption | None:
         """The first preemption that a post-filter proposes for a refused pod."""
-        if any(plugin.pre_filter(pod, snapshot) for plugin in self._pre_filters):
+        # The default preempts only pods of lower priority, so it is spared the search while there are none.
+        has_lesser = snapshot.lesser(pod.priority)
+        post_filters = [p for p in self._post_filters if has_lesser or not isinstance(p, DefaultPreemption)]
+        if not post_filters or any(plugin.pre_filter(pod, snapshot) for plugin in self._pre_filters):
             return None
-        ideas = (plugin.post_filter(pod, snapshot, self.filters) for plugin in self._post_filters)
+        ideas = (plugin.post_filter(pod, snapshot, self.filters) for plugin in post_filters)
         return next((idea for idea in ideas if idea is not None), None)
 
     def wakes(self, pod: PodInfo, refused_by: Iterable[str], change: Change) -> bool:

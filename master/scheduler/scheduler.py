@@ -227,7 +227,6 @@ class Scheduler:
 
     def _decide_now(self, info: PodInfo) -> ScheduleResult:
         profile = self._profile(info)
-        idea: Preemption | None = None
         with self.nominations.aside(info) as cleared:
             row = self.snapshot.rows.get(cleared) if cleared is not None else None
             if cleared is not None and row is not None and profile.feasible(info, self.snapshot)[row]:
@@ -236,8 +235,7 @@ class Scheduler:
                 choice = profile.decide(info, self.snapshot)
             if isinstance(choice, str):
                 return self._place(info, choice, profile)
-            if self.snapshot.lesser(info.priority):
-                idea = profile.make_room(info, self.snapshot)
+            idea = profile.make_room(info, self.snapshot)
         if idea is not None:
             for lesser in self.nominations.lesser(idea.node, info.priority):
                 self.nominations.drop(lesser.uid)

@@ -1,7 +1,8 @@
 """Extension points, named as kube-scheduler names them. A plugin looks at all nodes at once.
 
-A plugin is a class with the methods of one or more of these protocols and a `name`; it is made with a `Handle`. The
-table of those that come with the scheduler is in master/scheduler/profile.py; others are named in master.yaml.
+A plugin is a class with the methods of one or more of these protocols, and is made with a `Handle`. The table of those
+that come with the scheduler is in master/scheduler/profile.py. Others are named in master.yaml, and may leave out
+`name`, `explain`, `weight`, `concerns`, and one of `reserve` and `unreserve` (`own.py`).
 """
 
 from __future__ import annotations

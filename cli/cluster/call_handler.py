@@ -15,8 +15,8 @@ from typing import Any, cast, get_args
 
 import msgspec
 
-from cli.cluster.host import join_tokens
-from cli.cluster.host.calls import Call, Listing, Lists, LogPosition
+from cli.cluster.host import join_tokens, node_descriptions
+from cli.cluster.host.calls import Call, Describing, Listing, Lists, LogPosition
 from cli.cluster.host.paths import DATA_DIR
 from cli.cluster.host.store_membership import require_no_majority
 from cli.cluster.host.systemd import service_manager
@@ -73,17 +73,31 @@ async def answer(folder: Path, call: str, argument: bytes) -> object:
             result = await _keys(folder, msgspec.json.decode(argument, type=str))
         case "until-encrypted":
             result = await until_encrypted(load(folder / "master.yaml", MasterConfig))
+        case "described-nodes":
+            result = await node_descriptions.stored(_api(folder, msgspec.json.decode(argument, type=str)))
+        case "describe-nodes":
+            asked = msgspec.json.decode(argument, type=Describing)
+            api = _api(folder, asked.context)
+            result = await node_descriptions.apply(api, asked.description, dry_run=asked.dry_run)
         case _:
             result = await on_master.perform(folder, cast("on_master.Step", call), argument)
     return result
+
+
+def _api(folder: Path, context: str) -> ObjectsClient:
+    """Return a client for a context of this master's own kubeconfig."""
+    try:
+        return ObjectsClient(read_access([folder / KUBECONFIG_FILE], context))
+    except KubeconfigError as error:
+        raise UserError(str(error)) from error
 
 
 async def _keys(folder: Path, context: str) -> Keys:
     """Read this master's encryption keys, and ask its API for the backups' password."""
     own = encryption.keys_in(load(folder / "master.yaml", MasterConfig).encryption)
     try:
-        keys = await saved_keys.of_cluster(ObjectsClient(read_access([folder / KUBECONFIG_FILE], context)))
-    except (KubeconfigError, BackupError) as error:
+        keys = await saved_keys.of_cluster(_api(folder, context))
+    except BackupError as error:
         raise UserError(str(error)) from error
     # A new cluster may not have published its CA yet.
     return replace(keys, ca_id=pki.own_cluster_id((folder / CA_FILE).read_bytes()), encryption=own)

@@ -63,6 +63,9 @@ StartOption = Annotated[bool, typer.Option(help="With a token: start the daemons
 RejoinOption = Annotated[
     bool, typer.Option("--force", help="Join again: replace this machine's certificates, and keep its own settings.")
 ]
+# `kybern cluster up` passes these from the cluster file, so that they hold before the node gets its first pod.
+MaxPodsOption = Annotated[int | None, typer.Option(hidden=True, min=1)]
+SysctlOption = Annotated[list[str] | None, typer.Option(hidden=True)]
 
 
 @join.command("master")
@@ -81,6 +84,8 @@ def join_master(
     data: DataOption = DATA_DIR,
     force: RejoinOption = False,
     node: NodeOption = False,
+    max_pods: MaxPodsOption = None,
+    sysctl: SysctlOption = None,
 ) -> None:
     """Make this machine a master, with a member of the store."""
     layout, forced = host_layout(context, folder, data, force=force)
@@ -90,7 +95,8 @@ def join_master(
         same_cluster = host_files.belongs_to(layout.folder, bundles.unpack(file)[1][bundles.CA_FILE], ())
         manifest = membership.join_master(file, layout, force=forced)
     typer.echo(f"{layout.folder}: this machine is now the master {manifest.name} of {manifest.cluster.cluster.name}.")
-    daemons = set_up_master(layout, node=node, api_address=api_address)
+    options = NodeOptions(max_pods=max_pods, allowed_unsafe_sysctls=sysctl or ())
+    daemons = set_up_master(layout, node=node, api_address=api_address, options=options)
     if bundle is not None:
         data_dir = load(layout.folder / "store.yaml", StoreConfig).data_dir
         if not same_cluster and (data_dir / "identity.json").exists():
@@ -160,6 +166,8 @@ def join_node(
     folder: FolderOption = CONFIG_DIR,
     data: DataOption = DATA_DIR,
     force: RejoinOption = False,
+    max_pods: MaxPodsOption = None,
+    sysctl: SysctlOption = None,
 ) -> None:
     """Make this machine a node, which runs pods."""
     layout, forced = host_layout(context, folder, data, force=force)
@@ -174,6 +182,8 @@ def join_node(
         kubelet_dir=kubelet_dir if was_given(context, "kubelet_dir") else None,
         labels=membership.parse_pairs("--label", label or []),
         reserved=membership.parse_pairs("--reserve", reserve or []),
+        max_pods=max_pods,
+        allowed_unsafe_sysctls=sysctl or (),
     )
     parameters = JoinParameters(master, _token(token, token_file), ca, name, address)
     with obtain_bundle(bundle, parameters, joining_pb2.HOST_KIND_NODE, layout, force=force) as file:

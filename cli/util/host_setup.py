@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import sys
 from collections.abc import Mapping
 from pathlib import Path
@@ -91,10 +92,12 @@ def host_layout(context: typer.Context, folder: Path, data: Path, *, force: bool
     return layout, Force(typer.echo)
 
 
-def set_up_master(layout: Layout, *, node: bool, api_address: str = "", new_cluster: bool = False) -> list[str]:
+def set_up_master(
+    layout: Layout, *, node: bool, api_address: str = "", new_cluster: bool = False, options: NodeOptions | None = None
+) -> list[str]:
     """Do what remains once a master has its files, however it got them; returns its daemons, in the order of starting.
 
-    With `node` it becomes a node too, for the runtime that it has; an existing node keeps its settings.
+    With `node` it becomes a node too, with `options` and the runtime that it has; an existing node keeps its settings.
     """
     if api_address:
         path = layout.folder / "master.yaml"
@@ -105,7 +108,7 @@ def set_up_master(layout: Layout, *, node: bool, api_address: str = "", new_clus
         membership.renew(layout.folder, utc_now())
     if node and not (layout.folder / "node.yaml").exists():
         cri = installer.cri_endpoint(new_cluster=new_cluster and uses_units(layout))
-        membership.add_local_node(layout, NodeOptions(cri=cri), utc_now())
+        membership.add_local_node(layout, dataclasses.replace(options or NodeOptions(), cri=cri), utc_now())
     complete_installation(layout)
     daemons = ["kybern-store", "kybern-master"]
     return [*daemons, "kybern-node"] if (layout.folder / "node.yaml").exists() else daemons

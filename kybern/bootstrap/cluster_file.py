@@ -150,6 +150,8 @@ class NodeOptions:
     # The socket of a CRI runtime that takes Docker's place.
     cri: str = ""
     kubelet_dir: Path | None = None
+    max_pods: int | None = None
+    allowed_unsafe_sysctls: Sequence[str] = ()
 
 
 def node_config(file: ClusterFile, name: str, address: str, layout: Layout, options: NodeOptions) -> NodeConfig:
@@ -182,6 +184,8 @@ def with_options(config: NodeConfig, options: NodeOptions) -> NodeConfig:
         runtime=runtime,
         labels={**config.labels, **(options.labels or {})},
         reserved={**config.reserved, **(options.reserved or {})},
+        max_pods=options.max_pods or config.max_pods,
+        allowed_unsafe_sysctls=list(dict.fromkeys((*config.allowed_unsafe_sysctls, *options.allowed_unsafe_sysctls))),
         kubelet_dir=options.kubelet_dir or config.kubelet_dir,
     )
 

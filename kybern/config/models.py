@@ -579,8 +579,8 @@ class NodeConfig(_Config):
     runtime: DockerRuntime | CriRuntime | FakeRuntime = msgspec.field(default_factory=DockerRuntime)
     # Settings that are the same on every host; copied from `cluster.yaml`.
     cluster: Cluster = msgspec.field(default_factory=Cluster)
-    # Labels for the Node. Roles and most others in Kubernetes' domains need `kubectl label`: a new node does not start
-    # with one, and a node in use runs without it.
+    # Labels for the Node. Roles and most others in Kubernetes' domains need the cluster file or `kubectl label`: a
+    # new node does not start with one, and a node in use runs without it.
     labels: dict[str, str] = msgspec.field(default_factory=dict)
     # How many pods may run here.
     max_pods: _Count = 110

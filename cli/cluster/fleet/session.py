@@ -66,14 +66,17 @@ async def connect(
         notes += [f"{name} is in the cluster too, at {host.ssh}." for name, host in added.items()]
         for name, error in reached_additional.failures.items():
             notes.append(f"The cluster lists {name} at {additional.hosts[name].ssh}, where ssh fails. {error}")
-        desired = replace(desired, hosts=desired.hosts | added)
+        desired = inventory.completed(
+            replace(desired, hosts=desired.hosts | added), request.loaded, cluster.record.nodes
+        )
+        desired, of_nodes = record.with_corrected_nodes(desired, request.inventory.revision, cluster.record)
         shells = reached.shells | {name: reached_additional.shells[name] for name in added}
         shells = {name: shells[name] for name in desired.hosts if name in shells}
         unlocked = [
             s for name, s in shells.items() if desired.hosts[name].role == MASTER and s is not masters.get(name)
         ]
         await held.take(unlocked if locks else ())
-        for note in notes:
+        for note in (*notes, *of_nodes):
             report(note)
         failures = {name: error for name, error in reached.failures.items() if name in desired.hosts.keys() - shells}
         yield dataclasses.replace(request, inventory=desired), Connections(shells, failures)

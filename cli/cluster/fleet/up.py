@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import re
 import shlex
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -30,9 +30,11 @@ from cli.cluster.fleet.planning.plan import Action, Machine, Plan, Refusal, Refu
 from cli.cluster.fleet.planning.reserves import Reserve
 from cli.cluster.fleet.upgrades import package, rolling_upgrade, version_jumps
 from cli.cluster.fleet.upkeep import config_files, environment_repair, expired_certificates, master_address
+from cli.cluster.fleet.upkeep.nodes import NodeUpkeep
 from cli.cluster.host.calls import Invitation
 from cli.cluster.host.status_report import ClusterStatus
 from cli.shared.reporting import Report
+from kybern.api.records.nodes.descriptions import Description
 from kybern.bootstrap.cluster_file import Ports
 from kybern.errors import UserError
 from kybern.struct import replace
@@ -157,15 +159,19 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     shells = by_name(machines, by_key)
     cluster = plan.own_cluster(wanted, machines)
     recorded = cluster.record if cluster else record.Record()
+    # The cluster is queried and joined through this master, which is an existing member if there is one.
+    guide = min((machine for machine in machines if machine.is_master), key=lambda machine: machine.joins)
     named = {m.name for key, m in zip(wanted.hosts, machines, strict=True) if key in request.named}
     wanted = replace(
         wanted, hosts={machine.name: machine.host for machine in machines}, id=cluster.id if cluster else ""
     )
+    nodes = await NodeUpkeep.read(guide, shells[guide.name], wanted, recorded, report, must_answer=request.has_changed)
+    # A restore's `loaded` is the file of the original, whose description of the nodes has come back with the backup.
+    wanted = nodes.complete(wanted, None if request.has_changed else request.loaded)
+    await nodes.require_support(machines, shells, version())
     # Only new and edited settings are applied. Applying the others again would undo a later `kybern config set`.
     to_apply = _with_endpoint(record.keep_requested(wanted, recorded, request.given), cluster)
     wanted = replace(wanted, revision=max(wanted.revision, recorded.revision))
-    # The cluster is queried and joined through this master, which is an existing member if there is one.
-    guide = min((machine for machine in machines if machine.is_master), key=lambda machine: machine.joins)
     joins = any(machine.joins for machine in machines)
     stored = await _stored_settings(guide, shells[guide.name], wanted) if joins else None
     reach = await network.try_out(plan.survey(wanted, machines), shells)
@@ -182,7 +188,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         rolling_upgrade.require_no_reboots(state)
         plan.check_against(state, machines, recorded.hosts.keys() - named)
     elif guide.member and any(
-        m.member and config_files.change_for(m, to_apply, request.reserves).restarts for m in machines
+        m.member and config_files.change_for(m, to_apply, request.reserves, nodes.earlier).restarts for m in machines
     ):
         rolling_upgrade.require_no_reboots(await masters.status(shells[guide.name]))
     # Settings are checked before they are saved, because a refused setting in the file would fail every later run.
@@ -195,7 +201,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         # A real run prints the warnings when it stores the settings.
         await masters.check_settings(shells[guide.name], to_apply, report if request.dry_run else None)
     if request.dry_run:
-        _preview(planned, machines, to_apply, request.reserves, report)
+        await _preview(planned, machines, to_apply, request.reserves, nodes, report)
         return
     # The file is saved first, so that `kybern cluster up` without arguments can finish an interrupted run.
     has_news = saved is None or replace(saved, id=wanted.id, revision=wanted.revision) != wanted
@@ -208,14 +214,15 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         # applied below.
         with contextlib.suppress(HostError):
             await masters.apply_settings(shells[guide.name], (), to_apply, report)
-    await act(planned.steps, complete, shells, shells[guide.name], report)
+    await act(planned.steps, complete, shells, shells[guide.name], report, nodes.apply)
     state = await masters.until_serving(shells[guide.name], {m.name: _daemons(m) for m in machines}, report)
     master_shells = [shells[machine.name] for machine in machines if machine.is_master]
     changed = await masters.apply_settings(shells[guide.name], master_shells, to_apply, report) or bool(planned.steps)
     members = await _with_fresh_facts(machines, shells) if planned.steps else machines
-    changed |= await config_files.configure(members, to_apply, shells, report, request.reserves)
-    changed |= request.has_changed or has_repaired
-    new_record = await _record(request, wanted, to_apply, members, shells, report)
+    await nodes.apply()
+    changed |= await config_files.configure(members, to_apply, shells, report, request.reserves, nodes.earlier)
+    changed |= request.has_changed or has_repaired or nodes.has_changed
+    new_record = await _record(request, wanted, to_apply, nodes.description, members, shells, report)
     for line in (*_outcome(request, new_record, changed=changed), *unlisted(state, shells, request.file)):
         report(line)
     await keys.save(shells[guide.name], wanted, request.kubeconfigs, report)
@@ -251,16 +258,22 @@ def by_name(machines: Sequence[Machine], by_key: Mapping[str, Shell]) -> dict[st
     return {shell.name: shell for shell in by_key.values()}
 
 
-def _preview(
-    planned: Plan, machines: Sequence[Machine], to_apply: Inventory, reserved: Sequence[Reserve], report: Report
+async def _preview(
+    planned: Plan,
+    machines: Sequence[Machine],
+    to_apply: Inventory,
+    reserved: Sequence[Reserve],
+    nodes: NodeUpkeep,
+    report: Report,
 ) -> None:
     """Report what a dry run would have done."""
     for machine in expired_certificates.overdue(machines):
         report(f"{machine.name}: would be renewing its certificates, which are not valid today")
     for step in planned.steps:
         report(f"{step.machine.name}: would be {_describe_step(step)}")
+    await nodes.preview(machines)
     for machine in machines:
-        if machine.member and (files := config_files.change_for(machine, to_apply, reserved).files):
+        if machine.member and (files := config_files.change_for(machine, to_apply, reserved, nodes.earlier).files):
             report(f"{machine.name}: would be changing {', '.join(files)}")
     report("Nothing was changed.")
 
@@ -277,6 +290,7 @@ async def _record(
     request: Request,
     wanted: Inventory,
     to_apply: Inventory,
+    nodes: Description,
     members: Sequence[Machine],
     shells: Mapping[str, Shell],
     report: Report,
@@ -286,7 +300,7 @@ async def _record(
         raise UserError("the masters were reset meanwhile")
     settings = await masters.settings(shells[cluster.name], wanted) if wanted.settings or cluster.record.values else {}
     new_record = record.after_up(
-        cluster.record, request.loaded or Inventory(), wanted, settings, to_apply.endpoint or cluster.endpoint
+        cluster.record, request.loaded or Inventory(), wanted, settings, to_apply.endpoint or cluster.endpoint, nodes
     )
     await masters.write_record(
         [shells[m.name] for m in members if m.is_master and m.member and m.member.record != new_record], new_record
@@ -383,6 +397,9 @@ def script(step: Step, wanted: Inventory, wheel: str = "", invitation: Invitatio
         _, colon, port = invitation.master.partition(":")
         master = f"{urlsplit(step.endpoint).hostname}{colon}{port}" if step.endpoint else invitation.master
         command += [f"--master={master}", f"--ca={invitation.ca}"]
+        fields = inventory.description_of(wanted).of(machine.name)
+        command += [f"--max-pods={fields.max_pods}"] if fields.max_pods else []
+        command += (f"--sysctl={pattern}" for pattern in fields.allowed_unsafe_sysctls)
     # After an interrupted join, the installer saves the installed version for a rollback. That copy is deleted, or the
     # machine would count as being in the middle of an upgrade.
     after = "\nrm -rf /opt/kybern.previous" if step.action is Action.INSTALL else ""
@@ -390,11 +407,16 @@ def script(step: Step, wanted: Inventory, wheel: str = "", invitation: Invitatio
 
 
 async def act(
-    steps: Sequence[Step], wanted: Inventory, shells: Mapping[str, Shell], guide: Shell, report: Report
+    steps: Sequence[Step],
+    wanted: Inventory,
+    shells: Mapping[str, Shell],
+    guide: Shell,
+    report: Report,
+    before_join: Callable[[], Awaitable[None]] | None = None,
 ) -> None:
     """Run the planned steps on the machines: install, start, init and join.
 
-    Machines join through the master `guide`.
+    Machines join through the master `guide`. It serves whenever `before_join` is called.
 
     Raises:
         HostError: when a step fails.
@@ -414,6 +436,8 @@ async def act(
 
     async def join(joining: Sequence[Step]) -> None:
         """Join machines to the cluster in parallel, with one temporary token."""
+        if before_join is not None:
+            await before_join()
         async with masters.invitation(guide, for_master=joining[0].machine.is_master) as invitation:
             files = {"token": invitation.token.encode()}
             await on_all(run(step, script(step, wanted, invitation=invitation), files) for step in joining)

@@ -12,6 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from kybern.api.records.nodes.descriptions import Description
 from kybern.struct import Frozen
 
 Call = Literal[
@@ -29,6 +30,10 @@ Call = Literal[
     "keys",
     # Waits until the masters have encrypted the store and purged it. Gives false if a user has chosen plain text.
     "until-encrypted",
+    # Takes the master's own context in its kubeconfig, and gives the cluster's `Description` of the nodes.
+    "described-nodes",
+    # Takes a `Describing`, and gives each change of a Node as its name and a phrase.
+    "describe-nodes",
 ]
 
 
@@ -40,6 +45,14 @@ class Listing(Frozen):
     paths: list[str]
     # The fields to leave out of each object, each as a section and a name, such as ("spec", "template").
     omit: list[tuple[str, str]] = []
+
+
+class Describing(Frozen):
+    """The argument of `describe-nodes`: the master's own context in its kubeconfig, and what to put in force."""
+
+    context: str
+    description: Description
+    dry_run: bool = False
 
 
 class Lists(Frozen):

@@ -1,4 +1,4 @@
-"""Guards the ConfigMaps of the cluster-wide settings, reboots and revocations, whichever client writes them."""
+"""Guards the ConfigMaps of the cluster-wide settings, reboots, revocations and nodes, whoever writes them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import msgspec
 from kybern import linux
 from kybern.api import errors, resources
 from kybern.api.errors import Cause, Reason, StatusError
-from kybern.api.records.nodes import machines, reboots
+from kybern.api.records.nodes import descriptions, machines, reboots
 from kybern.api.records.users import credentials, makers
 from kybern.api.resources import Resource
 from kybern.api.syntax import ip
@@ -49,7 +49,7 @@ class ClusterSettings:
             return
         metadata = (request.document or request.old or {}).get("metadata") or {}
         name = metadata.get("name", request.name)
-        if name not in (settings.NAME, reboots.NAME, credentials.REVOCATIONS):
+        if name not in (settings.NAME, reboots.NAME, credentials.REVOCATIONS, descriptions.NAME):
             return
         try:
             await self._authorizer.check(AccessRequest(request.user, "update", SETTINGS, "", "", ""))
@@ -60,6 +60,8 @@ class ClusterSettings:
             raise StatusError(403, Reason.FORBIDDEN, f'configmaps "{name}" is forbidden: {message}') from None
         if name == credentials.REVOCATIONS:
             _check_revocations(request.document or {}, request.old or {}, is_repair=request.user is APISERVER)
+        if name == descriptions.NAME:
+            _check_description(request.document)
         if name != settings.NAME:
             return
         await self._lookup.catch_up()
@@ -130,6 +132,15 @@ class RetentionStamps:
 
     def _effective(self, document: Document) -> Cluster:
         return settings.overlay(self._base, settings.known(_stored(document)))
+
+
+def _check_description(document: Document | None) -> None:
+    """Refuse a description of the nodes with which no node could register."""
+    try:
+        descriptions.check(descriptions.stored_in(document))
+    except ValueError as error:
+        cause = Cause(f"data[{descriptions.KEY}]", str(error))
+        raise errors.invalid("ConfigMap", "", descriptions.NAME, [cause]) from error
 
 
 def _check_revocations(document: Document, old: Document, *, is_repair: bool) -> None:

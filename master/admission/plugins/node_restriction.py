@@ -1,4 +1,4 @@
-"""Restricts each node to writing its own objects."""
+"""Restricts each node to writing its own objects, and gives its new Node what the cluster file says of it."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_IDENTITY
 from kybern.api.kinds.storage import CSI_NODES
 from kybern.api.records import replication
+from kybern.api.records.nodes import descriptions
 from kybern.api.types.cluster import PUBLIC_ADDRESSES
 from kybern.api.types.pods import MIRROR
 from kybern.api.validation.auth.certificates import parse_csr
+from kybern.document import Document
 from kybern.pki import identity_of
 from master.admission.attributes import AdmissionRequest, Operation
 from master.admission.plugins import node_addresses
@@ -45,7 +47,7 @@ class NodeRestriction:
         if not node:
             return
         if resource == resources.NODES:
-            self._admit_node(request, node)
+            await self._admit_node(request, node)
         elif resource == resources.PODS:
             await self._admit_pod(request, node)
         elif resource == PERSISTENT_VOLUMES:
@@ -59,12 +61,16 @@ class NodeRestriction:
         elif resource == resources.LEASES and (request.namespace, request.name) != (NODE_LEASES, node):
             raise _forbidden(request, f"can only access node lease with the same name as the requesting node '{node}'")
 
-    def _admit_node(self, request: AdmissionRequest, node: str) -> None:
+    async def _admit_node(self, request: AdmissionRequest, node: str) -> None:
         if request.name != node:
             raise _forbidden(request, f'node "{node}" is not allowed to modify node "{request.name}"')
         if request.document is None:
             return
-        before, after = (_nested(document, "metadata", "labels") for document in (request.old, request.document))
+        before = _nested(request.old, "metadata", "labels")
+        if request.verb is Operation.CREATE:
+            # These labels count as given, because this plugin sees them again if a webhook changes the Node.
+            before = await self._describe(request, request.document)
+        after = _nested(request.document, "metadata", "labels")
         if changed := [key for key in _differences(before, after) if is_restricted_label(key)]:
             raise _forbidden(request, f'node "{node}" is not allowed to modify labels: {", ".join(changed)}')
         # With an owner that does not exist the Node is collected, and registers again without its taints.
@@ -78,12 +84,24 @@ class NodeRestriction:
         # So would public addresses of its choice.
         fixed.append(("metadata", "annotations", PUBLIC_ADDRESSES))
         if request.verb is Operation.UPDATE:
-            fixed.append(("spec", "taints"))
+            # The annotation says which taints `kybern cluster up` may remove.
+            fixed += [("spec", "taints"), ("metadata", "annotations", descriptions.APPLIED)]
         for path in fixed:
             if _nested(request.document, *path) != _nested(request.old, *path):
                 raise _forbidden(request, f'node "{node}" is not allowed to modify {path[-1]}')
         added = node_addresses.addresses_of(request.document) - node_addresses.addresses_of(request.old)
         self._check_addresses(request, node, added)
+
+    async def _describe(self, request: AdmissionRequest, document: Document) -> dict[str, str]:
+        """Give a Node that registers the labels and taints of the cluster file, and return those labels."""
+        # The cache may lack a description that another master has stored just before the node joined.
+        entry = await self._lookup.fresh(resources.CONFIG_MAPS, descriptions.NAMESPACE, descriptions.NAME)
+        try:
+            fields = descriptions.stored_in(None if entry is None else entry.document()).of(request.name)
+        except ValueError as error:
+            raise _forbidden(request, f"its taints are not known, because {error}") from error
+        document.update(descriptions.described(document, fields))
+        return fields.labels
 
     def _check_addresses(self, request: AdmissionRequest, node: str, addresses: set[str]) -> None:
         """An address in the node's certificate was checked when it joined: it may be a master's own, for example."""

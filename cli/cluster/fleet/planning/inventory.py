@@ -16,13 +16,16 @@ import stat
 from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 import msgspec
 import yaml
 
 from cli.cluster.fleet.connection.ssh import Destination
+from cli.cluster.fleet.planning import node_fields
 from kybern import atomic_file
+from kybern.api.records.nodes import descriptions
+from kybern.api.records.nodes.descriptions import Description, Fields
 from kybern.bootstrap.cluster_file import check_name, parse_settings
 from kybern.config import yaml_edit, yaml_file
 from kybern.config.models import IngressProxy
@@ -49,6 +52,11 @@ class Host(Frozen, forbid_unknown_fields=True, omit_defaults=True):
     role: Literal["master", "node", ""] = ""
     # The address at which the other machines reach this machine. It must be on one of the machine's interfaces.
     address: str = ""
+    # The node's own `Fields`.
+    labels: dict[str, str] = {}
+    taints: list[str] = []
+    max_pods: int | None = None
+    allowed_unsafe_sysctls: list[str] = []
 
 
 class Inventory(Frozen, forbid_unknown_fields=True, omit_defaults=True):
@@ -74,6 +82,11 @@ class Inventory(Frozen, forbid_unknown_fields=True, omit_defaults=True):
     audit_policy: dict[str, Any] | bool | None = None
     # The section `ingress` of node.yaml, for every node.
     proxy_ports: dict[str, Any] | bool | None = None
+    # The `Fields` of all nodes.
+    labels: dict[str, str] = {}
+    taints: list[str] = []
+    max_pods: int | None = None
+    allowed_unsafe_sysctls: list[str] = []
     # The cluster that the file is for, as `Membership.id`. It is empty until the cluster exists.
     id: str = ""
     # The revision of the masters' record that the file was last corrected from.
@@ -86,6 +99,38 @@ class Inventory(Frozen, forbid_unknown_fields=True, omit_defaults=True):
     def assignments(self) -> list[str]:
         """Return the settings as NAME=VALUE arguments for `kybern config set`."""
         return [f"{k}={v if isinstance(v, str) else json.dumps(v, default=str)}" for k, v in self.settings.items()]
+
+
+_Section = TypeVar("_Section", Inventory, Host)
+
+
+def description_of(inventory: Inventory) -> Description:
+    """Return what an inventory says about the nodes. Pure."""
+    hosts = {name: _fields_of(host) for name, host in inventory.hosts.items()}
+    return Description(_fields_of(inventory), {name: own for name, own in hosts.items() if own != Fields()})
+
+
+def _fields_of(section: Inventory | Host) -> Fields:
+    return Fields(section.labels, section.taints, section.max_pods, section.allowed_unsafe_sysctls)
+
+
+def with_fields(section: _Section, fields: Fields) -> _Section:
+    """Return an inventory or a host with other fields about nodes. Pure."""
+    return replace(section, **{name: getattr(fields, name) for name in node_fields.NAMES})
+
+
+def completed(wanted: Inventory, loaded: Inventory | None, known: Description) -> Inventory:
+    """Fill in what is `known` of the machines that the file `loaded` lacks, or of all if there is no file. Pure.
+
+    Nobody has deleted those fields from a file, so their absence must not remove any label or taint.
+    """
+    listed = loaded.hosts if loaded is not None else {}
+    hosts = {
+        name: with_fields(host, known.hosts[name])
+        for name, host in wanted.hosts.items()
+        if name not in listed and name in known.hosts
+    }
+    return replace(wanted if loaded is not None else with_fields(wanted, known.all), hosts=wanted.hosts | hosts)
 
 
 class Provisional(str):
@@ -128,7 +173,7 @@ def keys_of(inventory: Inventory, arguments: Sequence[str]) -> frozenset[str]:
 
 
 def check(inventory: Inventory) -> None:
-    """Validate an inventory beyond its types: names, addresses, endpoint, runtime and settings. Pure.
+    """Validate an inventory beyond its types: names, addresses, endpoint, runtime, settings and nodes. Pure.
 
     Raises:
         UserError: naming the field and the rule.
@@ -156,6 +201,10 @@ def check(inventory: Inventory) -> None:
         raise UserError("settings: the cluster's name is not set here", "use --name, or the file's own field `name`")
     parse_settings(inventory.assignments())
     _check_daemon_fields(inventory)
+    try:
+        descriptions.check(description_of(inventory))
+    except ValueError as error:
+        raise UserError(str(error)) from error
 
 
 def _check_daemon_fields(inventory: Inventory) -> None:
@@ -183,7 +232,7 @@ def parse(data: bytes) -> Inventory:
         raise UserError(str(error)) from error
     if isinstance(document, dict):
         # A section becomes null when the user deletes its last entry.
-        document = {key: value for key, value in document.items() if value is not None}
+        document = node_fields.normalized({key: value for key, value in document.items() if value is not None}, data)
         if isinstance(hosts := document.get("hosts"), dict):
             document["hosts"] = {name: _converted(host, Host, f"hosts.{name}") for name, host in hosts.items()}
     inventory: Inventory = _converted(document or {}, Inventory, "")

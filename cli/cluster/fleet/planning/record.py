@@ -19,7 +19,16 @@ from typing import Any
 
 import msgspec
 
-from cli.cluster.fleet.planning.inventory import DAEMON_FIELDS, MASTER, NODE, Host, Inventory
+from cli.cluster.fleet.planning.inventory import (
+    DAEMON_FIELDS,
+    MASTER,
+    NODE,
+    Host,
+    Inventory,
+    description_of,
+    with_fields,
+)
+from kybern.api.records.nodes.descriptions import Description, Fields, slot_of
 from kybern.config import paths
 from kybern.config.paths import KeyPath
 from kybern.struct import Frozen, replace
@@ -52,6 +61,10 @@ class Record(Frozen):
     # The current value at each path that a cluster file has ever set. It is None for a setting that is unset.
     values: list[tuple[KeyPath, Any]] = []
     replaced: list[Replaced] = []
+    # What the cluster file has said about the nodes, and the former values at its paths (`_node_values`). Released
+    # clients would refuse these in `hosts`, and would take them for unset in `values`.
+    nodes: Description = Description()
+    replaced_of_nodes: list[Replaced] = []
 
 
 def corrected(
@@ -92,6 +105,41 @@ def corrected(
     return replace(wanted, hosts=hosts, settings=settings, revision=revision, **fields), notes
 
 
+def with_corrected_nodes(wanted: Inventory, revision: int, record: Record) -> tuple[Inventory, list[str]]:
+    """Update the stale labels, taints and other fields about nodes in an inventory, whose file has `revision`.
+
+    A missing entry is stale too, if a colleague has added it since. Returns the result, and a note on each field.
+    """
+    values, current = _node_values(description_of(wanted)), _node_values(record.nodes)
+    stale = [
+        old.path
+        for old in record.replaced_of_nodes
+        if old.revision > revision and (revision or old.by_newer_file) and old.path[0] in ("", *wanted.hosts)
+        if old.value == values.get(old.path) != current.get(old.path)
+    ]
+    values |= {at: current.get(at) for at in stale}
+    hosts = {name: with_fields(host, _node_fields(values, name)) for name, host in wanted.hosts.items()}
+    fields = dict.fromkeys(f"hosts.{host}.{field}" if host else field for host, field, _ in stale)
+    notes = [f"{field} has changed since the cluster file was written. The cluster's value stays." for field in fields]
+    return replace(with_fields(wanted, _node_fields(values, "")), hosts=hosts) if stale else wanted, notes
+
+
+def description_for(wanted: Inventory, known: Description) -> Description:
+    """Return the description to put in force: the inventory's, and what is `known` of the nodes that it does not list.
+
+    A machine that is deleted from the file stays in the cluster, and must keep its taints.
+    """
+    own = description_of(wanted)
+    unlisted = {name: fields for name, fields in known.hosts.items() if name not in wanted.hosts}
+    return replace(own, hosts=unlisted | own.hosts)
+
+
+def without_removed(known: Description, record: Record) -> Description:
+    """Drop the machines that have left the cluster, so that a new machine of the same name inherits nothing."""
+    left = record.removed.keys() - record.hosts
+    return replace(known, hosts={name: fields for name, fields in known.hosts.items() if name not in left})
+
+
 def keep_requested(wanted: Inventory, record: Record, given: Collection[str]) -> Inventory:
     """Reduce a corrected inventory's settings and endpoint to those that the user has edited or `given` as options.
 
@@ -110,12 +158,12 @@ def keep_requested(wanted: Inventory, record: Record, given: Collection[str]) ->
 
 
 def after_up(
-    record: Record, loaded: Inventory, wanted: Inventory, settings: Mapping[str, Any], endpoint: str
+    record: Record, loaded: Inventory, wanted: Inventory, settings: Mapping[str, Any], endpoint: str, nodes: Description
 ) -> Record:
     """Return the record after `kybern cluster up` has applied `wanted`, with a new revision if anything changed.
 
-    `settings` and `endpoint` are the cluster's current values. `loaded` is the cluster file as the command found it, of
-    which colleagues may have copies.
+    `settings`, `endpoint` and `nodes` are the cluster's current values. `loaded` is the cluster file as the command
+    found it, of which colleagues may have copies.
     """
     in_force = {"settings": settings, "endpoint": endpoint, **{name: getattr(wanted, name) for name in DAEMON_FIELDS}}
     values = {at: _value_at(in_force, at) for at in dict(record.values) | _values(wanted)}
@@ -130,13 +178,20 @@ def after_up(
             replaced.append(Replaced(at, value, revision, by_newer_file=is_newer))
     # Colleagues may use different ssh destinations for one machine, which does not count as a change.
     hosts = record.hosts | {
-        name: host
+        name: with_fields(host, Fields())
         for name, host in wanted.hosts.items()
         if name not in record.hosts
         or host.role != record.hosts[name].role
         or host.ssh != loaded.hosts.get(name, host).ssh
     }
+    before, now = _node_values(record.nodes), _node_values(nodes)
+    former = {(old.path, old.value): old for old in record.replaced_of_nodes} | {
+        (at, before.get(at)): Replaced(at, before.get(at), revision, by_newer_file=bool(loaded.revision))
+        for at in before | now
+        if before.get(at) != now.get(at)
+    }
     after = replace(record, hosts=hosts, values=list(values.items()), replaced=replaced)
+    after = replace(after, nodes=nodes, replaced_of_nodes=list(former.values()))
     return record if after == record else replace(after, revision=revision)
 
 
@@ -155,7 +210,8 @@ def after_removal(record: Record, wanted: Inventory, name: str) -> Record:
     """Return the next revision of the record, in which the named machine is marked as removed."""
     revision = max(record.revision, wanted.revision) + 1
     hosts = {other: host for other, host in record.hosts.items() if other != name}
-    return replace(record, revision=revision, hosts=hosts, removed=record.removed | {name: revision})
+    after = replace(record, revision=revision, hosts=hosts, removed=record.removed | {name: revision})
+    return replace(after, nodes=without_removed(record.nodes, after))
 
 
 def _is_stale(path: KeyPath, value: object, revision: int, record: Record) -> bool:
@@ -186,6 +242,27 @@ def _entries(inventory: Inventory) -> Iterator[tuple[str, KeyPath, Any]]:
 def _values(inventory: Inventory) -> Values:
     """Return all leaf values of a cluster file's fields and settings, by their path."""
     return {at: leaf for _, path, value in _entries(inventory) for at, leaf in _leaves(path, value).items()}
+
+
+def _node_values(description: Description) -> Values:
+    """Return each entry of a description by its host, field and key. The host is empty for all nodes."""
+    values: Values = {}
+    for host, fields in {"": description.all, **description.hosts}.items():
+        values |= {(host, "labels", key): value for key, value in fields.labels.items()}
+        values |= {(host, "taints", slot_of(taint)): taint for taint in fields.taints}
+        values |= {(host, "allowed_unsafe_sysctls", pattern): pattern for pattern in fields.allowed_unsafe_sysctls}
+        values[host, "max_pods", ""] = fields.max_pods
+    return values
+
+
+def _node_fields(values: Values, host: str) -> Fields:
+    """Undo `_node_values` for one host. An entry whose value is None is left out."""
+
+    def entries(field: str) -> dict[str, Any]:
+        return {at[2]: value for at, value in values.items() if at[:2] == (host, field) and value is not None}
+
+    taints, patterns = list(entries("taints").values()), list(entries("allowed_unsafe_sysctls"))
+    return Fields(entries("labels"), taints, values.get((host, "max_pods", "")), patterns)
 
 
 def _leaves(path: KeyPath, value: object) -> Values:

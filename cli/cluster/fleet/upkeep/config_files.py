@@ -1,4 +1,4 @@
-"""Writes the endpoint, authentication, audit policy, proxy ports and reserves into the machines' own files.
+"""Writes the endpoint, authentication, audit policy, proxy ports, reserves and nodes' limits into the machines' files.
 
 `kybern cluster up` calls `configure` after all machines have joined. The values come from `wanted`, the content of the
 cluster file (`kybern-cluster.yaml`), and go into the files in /etc/kybern. The endpoint is the URL at which the API is
@@ -18,10 +18,11 @@ import yaml
 
 from cli.cluster.fleet.access import masters
 from cli.cluster.fleet.connection.shell import Shell, resource
-from cli.cluster.fleet.planning.inventory import Inventory
+from cli.cluster.fleet.planning.inventory import Inventory, description_of
 from cli.cluster.fleet.planning.plan import Machine, front_address
 from cli.cluster.fleet.planning.reserves import Reserve, amounts_for
 from cli.shared.reporting import Report
+from kybern.api.records.nodes.descriptions import Description, Fields
 from kybern.config import yaml_edit, yaml_file
 
 AUDIT_LOG = "/var/log/kybern/audit.log"
@@ -43,10 +44,13 @@ class Change:
     restarts: tuple[str, ...]
 
 
-def change_for(machine: Machine, wanted: Inventory, reserves: Sequence[Reserve] = ()) -> Change:
+def change_for(
+    machine: Machine, wanted: Inventory, reserves: Sequence[Reserve] = (), earlier: Sequence[Description] = ()
+) -> Change:
     """Compute the file edits, commands and restarts that make a member match the cluster file. Pure.
 
-    The result has no files if the machine already matches.
+    The result has no files if the machine already matches. `earlier` is what cluster files have said about the nodes
+    before, and is taken out of node.yaml if `wanted` no longer has it.
     """
     files = machine.facts.files
     names = [name for name in ("cluster.yaml", "master.yaml", "node.yaml") if name in files]
@@ -57,6 +61,8 @@ def change_for(machine: Machine, wanted: Inventory, reserves: Sequence[Reserve] 
         after["node.yaml"]["ingress"] = None if wanted.proxy_ports is False else wanted.proxy_ports
     if "node.yaml" in after:
         _set_reserved(after["node.yaml"], amounts_for(machine.name, reserves))
+        fields = description_of(wanted).of(machine.name)
+        _set_node_fields(after["node.yaml"], fields, [description.of(machine.name) for description in earlier])
     documents = _configure_master(after["master.yaml"], machine, wanted) if "master.yaml" in after else {}
     new = {
         name: yaml_edit.edit(files[name], before[name], after[name]) for name in names if after[name] != before[name]
@@ -79,6 +85,23 @@ def _set_reserved(config: dict[str, Any], amounts: Mapping[str, str]) -> None:
     before = config.get("reserved") or {}
     if (after := {resource: amount for resource, amount in {**before, **amounts}.items() if amount != ""}) != before:
         config["reserved"] = after
+
+
+def _set_node_fields(config: dict[str, Any], fields: Fields, earlier: Sequence[Fields]) -> None:
+    """Write `max_pods` and the allowed sysctls into the parsed node.yaml. What was set there by hand stays."""
+    if fields.max_pods:
+        config["max_pods"] = fields.max_pods
+    elif config.get("max_pods", 0) in (each.max_pods for each in earlier):
+        del config["max_pods"]
+    present, wanted = config.get("allowed_unsafe_sysctls") or [], fields.allowed_unsafe_sysctls
+    dropped = {pattern for each in earlier for pattern in each.allowed_unsafe_sysctls} - set(wanted)
+    if (patterns := [p for p in dict.fromkeys((*present, *wanted)) if p not in dropped]) != list(
+        dict.fromkeys(present)
+    ):
+        config["allowed_unsafe_sysctls"] = patterns
+    # The agent would set a label back to the value in node.yaml at its next start.
+    if (labels := config.get("labels") or {}).keys() & fields.labels:
+        config["labels"] = {key: value for key, value in labels.items() if key not in fields.labels}
 
 
 def _set_endpoint(documents: Mapping[str, Any], endpoint: str) -> None:
@@ -154,6 +177,7 @@ async def configure(
     shells: Mapping[str, Shell],
     report: Report,
     reserves: Sequence[Reserve] = (),
+    earlier: Sequence[Description] = (),
 ) -> bool:
     """Update the machines' configuration files one machine at a time, masters first. Return whether any changed.
 
@@ -161,7 +185,7 @@ async def configure(
         HostError: at the first machine whose daemon refuses the change. That machine gets its old files back.
     """
     ordered = sorted(machines, key=lambda machine: not machine.is_master)
-    changes = [(machine, change) for machine in ordered if (change := change_for(machine, wanted, reserves)).files]
+    changes = [(m, change) for m in ordered if (change := change_for(m, wanted, reserves, earlier)).files]
     for machine, change in changes:
         await apply(change, machine, shells[machine.name], report)
         if change.restarts:

@@ -9,7 +9,7 @@ import pytest
 
 from cli.cluster.fleet import maintenance, up
 from cli.cluster.fleet.access import kubeconfig, masters
-from cli.cluster.fleet.connection import lock, ssh
+from cli.cluster.fleet.connection import calling, lock, ssh
 from cli.cluster.fleet.connection.shell import HostError, Shell
 from cli.cluster.fleet.planning import facts, inventory, network
 from cli.cluster.fleet.planning.inventory import Host, Inventory
@@ -17,9 +17,11 @@ from cli.cluster.fleet.planning.record import Record
 from cli.cluster.fleet.upkeep import config_files
 from cli.cluster.host.status_report import ClusterStatus, DaemonRow
 from cli.commands import cluster
+from kybern.api.records.nodes.descriptions import Description, Fields
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.config.loading import to_builtins
 from kybern.errors import UserError
+from kybern.struct import replace
 from tests.unit.cli.cluster.fleet.machines import MASTERS, VERSION, bare, member
 
 
@@ -33,6 +35,7 @@ class Team:
         self.record = Record("abc")
         self.joined = []
         self.failures = {}
+        self.nodes, self.abilities = Description(), ["describe-nodes"]
         self.endpoint = "https://10.0.0.1:6443"
         hosts = {f"m{n}": Host(f"root@h{n}", "master" if n <= 3 else "node") for n in self.members}
         # As earlier versions wrote it, without an id.
@@ -68,6 +71,21 @@ class Team:
         self.joined += sorted({step.machine.name for step in steps})
         self.members |= {int(step.machine.name[1]) for step in steps}
 
+    async def call(self, _shell, call, _kind, argument=None):
+        if call == "describe-nodes" and not argument.dry_run:
+            self.nodes = msgspec.json.decode(msgspec.json.encode(argument.description), type=Description)
+        answers = {"described-nodes": self.nodes, "describe-nodes": [], "abilities": self.abilities}
+        if call not in answers:
+            raise HostError(f"there is no call {call}")
+        return answers[call]
+
+    def edit(self, file, host="", **fields):
+        """Replace the file's fields about all nodes, or about one, and run `kybern cluster up`."""
+        before = inventory.parse(file.read_bytes())
+        hosts = before.hosts | {host: inventory.with_fields(before.hosts[host], Fields(**fields))} if host else {}
+        inventory.save(file, replace(before, hosts=hosts) if host else inventory.with_fields(before, Fields(**fields)))
+        cluster.up(file=file)
+
     async def status(self, *_):
         return ClusterStatus("kybern", [DaemonRow("node", f"m{n}", "", "Serving") for n in self.members])
 
@@ -86,6 +104,7 @@ def team(tmp_path, monkeypatch, request):
     for target, name, value in (
         (ssh, "connect", team.connect),
         (facts, "gather", team.look),
+        (calling, "ask", team.call),
         (lock.Lock, "take", AsyncMock()),
         (network, "try_out", AsyncMock(side_effect=lambda survey, _: dict.fromkeys(survey.dials, ""))),
         (masters, "write_record", team.write_record),
@@ -243,3 +262,75 @@ def test_a_stale_value_is_reported_as_not_applied(team, capsys):
     assert "not applied: event_ttl" in capsys.readouterr().out
     cluster.up(file=team.bob)
     assert "nothing was changed" in capsys.readouterr().out
+
+
+ROLE, TAINT = {"node-role.kubernetes.io/db": ""}, ["dedicated=db:NoSchedule"]
+
+
+def test_a_stale_file_neither_removes_nor_brings_back_labels_and_taints_but_its_edits_count(team, capsys):
+    cluster.up(file=team.ada)
+    team.edit(team.ada, "m4", labels={"disk": "ssd", "old": "1"})
+    shutil.copy(team.ada, team.bob)
+    team.edit(team.ada, "m4", labels={"disk": "nvme", **ROLE}, taints=TAINT, max_pods=30)
+    team.edit(team.bob, "m4", labels={"disk": "ssd", "old": "1", "rack": "7"})
+    assert "hosts.m4.taints has changed since" in capsys.readouterr().err
+    expected = Description(hosts={"m4": Fields({"disk": "nvme", "rack": "7", **ROLE}, TAINT, 30)})
+    assert team.nodes == inventory.description_of(inventory.parse(team.bob.read_bytes())) == expected
+    team.edit(team.bob, "m4")
+    cluster.up(file=team.ada)
+    assert team.nodes == Description()
+
+
+def test_a_stale_file_that_removes_a_machine_does_not_lose_the_taints_of_others(team):
+    cluster.up(file=team.ada)
+    shutil.copy(team.ada, team.bob)
+    team.edit(team.bob, taints=TAINT)
+    team.remove("m4")
+    cluster.up(file=team.ada)
+    assert team.nodes == Description(Fields(taints=TAINT))
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_lost_file_comes_back_with_the_labels_and_taints(team, is_restored):
+    team.edit(team.ada, labels=ROLE)
+    team.edit(team.ada, "m2", taints=TAINT)
+    before = team.nodes
+    if is_restored:
+        team.record = Record("abc")
+    team.bob.unlink()
+    cluster.up(["root@h1", "root@h2", "root@h3"], file=team.bob)
+    assert team.nodes == inventory.description_of(inventory.parse(team.bob.read_bytes())) == before
+
+
+def test_a_node_keeps_its_taints_while_the_file_omits_it_but_not_after_its_removal(team):
+    team.edit(team.ada, "m4", taints=TAINT)
+    file = inventory.parse(team.ada.read_bytes())
+    inventory.save(team.ada, replace(file, hosts={name: file.hosts[name] for name in MASTERS}))
+    cluster.up(file=team.ada)
+    cluster.add(["root@h4"], file=team.ada)
+    assert team.nodes.of("m4").taints == inventory.parse(team.ada.read_bytes()).hosts["m4"].taints == TAINT
+    team.remove("m4")
+    cluster.add(["root@h4"], file=team.ada)
+    assert team.nodes == Description()
+
+
+def test_released_clients_can_read_a_record_with_labels(team):
+    team.edit(team.ada, "m4", labels=ROLE, max_pods=30)
+    assert {field for host in msgspec.to_builtins(team.record)["hosts"].values() for field in host} == {"ssh", "role"}
+
+
+def test_masters_that_would_ignore_the_taints_are_refused_before_any_change(team, monkeypatch):
+    monkeypatch.setattr(up, "version", lambda: "0.7.0+gdef")
+    team.abilities = []
+    cluster.up(file=team.ada)
+    with pytest.raises(UserError, match=r"(?s)nothing was changed.*too old for the fields labels.*cluster upgrade"):
+        team.edit(team.ada, taints=TAINT)
+    assert team.nodes == Description()
+
+
+def test_after_a_downgrade_a_file_without_the_fields_is_applied(team, monkeypatch):
+    team.edit(team.ada, taints=TAINT)
+    monkeypatch.setattr(up, "version", lambda: "0.7.0+gdef")
+    team.abilities = []
+    team.edit(team.ada)
+    assert team.record.nodes == Description() != team.nodes

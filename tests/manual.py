@@ -51,7 +51,7 @@ def transcribed(page: str) -> list[str]:
 def block_with(page: str, words: str) -> str:
     """The text of the page's only fenced block that has these words."""
     (text,) = (text for text in re.findall(r"(?ms)^```\w.*?\n(.*?)^```$", _TEXTS[page]) if words in text)
-    return text
+    return str(text)
 
 
 def mentioned(page: str) -> list[str]:

@@ -55,7 +55,7 @@ def described(laptop: Laptop, name: str) -> tuple[dict[str, str], list[str], str
     return labels, taints, node["status"]["capacity"]["pods"]
 
 
-def run_pod(laptop: Laptop, name: str, options: str = "", **spec: Any) -> None:
+def run_pod(laptop: Laptop, name: str, options: str = "", /, **spec: Any) -> None:
     laptop(f"kubectl run {name} --image=kybern/hello:1 {options} --overrides='{json.dumps({'spec': spec})}'")
 
 

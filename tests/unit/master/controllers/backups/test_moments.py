@@ -17,6 +17,7 @@ from kybern.api.types.workloads import StatefulSet
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.backups import consistency, marks, retention
 from kybern.backups.errors import BackupError
+from kybern.client.interface import Propagation
 from kybern.clock import run_virtual
 from master.controllers.backups import moments
 from master.controllers.util.volumes import Item
@@ -53,7 +54,7 @@ class Project(Rig):
                 patch = {"metadata": {"labels": {LABEL_COMPOSE_PROJECT: project}}}
                 await self.client.patch(PERSISTENT_VOLUME_CLAIMS, name, patch, NAMESPACE)
             if not self.is_set:
-                await self.client.delete(STATEFUL_SETS, "db", NAMESPACE, propagation="Orphan")
+                await self.client.delete(STATEFUL_SETS, "db", NAMESPACE, propagation=Propagation.ORPHAN)
                 await asyncio.sleep(5)
             if self.trouble == "lost":
                 await self.lose(self.node(C))

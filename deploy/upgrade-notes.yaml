@@ -104,6 +104,11 @@ before-0.7:
     do: give it `--storage-class OLD=NEW` and `--ingress-class OLD=NEW`
     else: '[the import stops](../leaving.md#rules-of-a-namespaces-import), unless the export names that class as its default'
     ask: []
+  - id: scheduler-plugins-are-obeyed
+    if: a scheduler plugin of your own in `master.yaml`
+    do: compare its methods with [the manual's](../placement.md#write-a-scheduler-plugin)
+    else: one that was ignored, as for a missing `explain`, takes effect, and one with no hook or the wrong parameters stops its master
+    ask: []
   - id: secrets-are-encrypted
     if: your own snapshots or copies of the store, an external etcd, or a program that reads Secrets with etcdctl
     do: keep the [key](../recovery.md#the-keys-on-your-computer) that the upgrade saves, and read Secrets through the API. To keep plain

@@ -103,7 +103,7 @@ def findings_of(
             blamed = peer.name if len(reached) > 1 else max(peer.name, settings.node)
             other = settings.node if blamed == peer.name else peer.name
             finding = _packet_loss(kind, blamed, [other], _firewall_advice(settings, [peer], sealed))
-            yield finding if len(reached) > 1 else replace(finding, affected=(Ref("Node", other),))
+            yield finding if len(reached) > 1 else replace(finding, details=(other,))
 
 
 def _packet_loss(kind: Reach, blamed: str, others: Sequence[str], to_open: Next) -> Finding:

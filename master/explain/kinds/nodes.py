@@ -14,8 +14,9 @@ from kybern.api.resources import PODS
 from kybern.api.types import Node, Pod
 from kybern.api.types.ingresses import proxy_problem
 from kybern.explain.model import Diagnosis, State, also, broken, fine
-from kybern.findings import Finding, Next, Severity
+from kybern.findings import Finding, Next, Ref, Severity
 from kybern.formatting import ago, command_line, count, ref, sentence, several
+from kybern.struct import replace
 from master.explain.cluster_state import AnyObject, ClusterState
 from master.explain.kinds import cloud
 
@@ -89,8 +90,15 @@ def is_lost(node: Node) -> bool:
 
 def published(node: Node) -> list[Finding]:
     """What a node's agent reports. Of a lost one's last report only its certificate counts, which may be the cause."""
-    findings = node_findings.findings_of(node.name, node.metadata.annotations)
+    findings = list(map(_with_other_end, node_findings.findings_of(node.name, node.metadata.annotations)))
     return [f for f in findings if f.reason in reasons.ABOUT_CERTIFICATE] if is_lost(node) else findings
+
+
+def _with_other_end(finding: Finding) -> Finding:
+    """A broken path between two nodes is blamed on one of them, and the fault may as well be the other's."""
+    if finding.reason != reasons.POD_NETWORK_BROKEN or not finding.details:
+        return finding
+    return replace(finding, affected=(Ref("Node", finding.details[0]),))
 
 
 def _with_proxy(node: Node, verdict: Diagnosis) -> Diagnosis:

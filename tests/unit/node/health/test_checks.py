@@ -16,6 +16,7 @@ import pytest
 
 from kybern import pki
 from kybern.api import errors
+from kybern.api.records.nodes import node_findings
 from kybern.api.types import Node, Pod
 from kybern.client import kinds
 from kybern.client.fake import FakeClient
@@ -25,6 +26,7 @@ from kybern.config.rules import thresholds
 from kybern.findings import Ref
 from kybern.key import Key
 from kybern.struct import replace
+from master.explain.kinds.nodes import published
 from node.connection.stream import State, clock_lead
 from node.disk.space import Space, shortage_of
 from node.dns import upstream, wire
@@ -180,6 +182,8 @@ def test_a_peer_is_late_if_two_of_three_answers_are(monkeypatch, delays, is_late
 def test_a_late_path_between_the_only_two_nodes_names_both() -> None:
     outcome = Outcome(dict.fromkeys(peers_of([node(2)], "n1"), Reach.LATE), dns=True)
     (finding,) = findings_of(settings("n1"), (), outcome, None)
+    annotations = {node_findings.ANNOTATION: node_findings.encode([finding])}
+    (finding,) = published(node(1, **annotations))
     assert (finding.object, finding.affected) == (Ref("Node", "n2"), (Ref("Node", "n1"),))
     assert "take over 0.6 s" in finding.cause
 

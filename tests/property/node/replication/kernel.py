@@ -1,10 +1,9 @@
 """Two DRBD 8.4 devices and the connection between them, as far as safety depends on them. Pure.
 
-It follows Linux 6.1's drbd_state.c and drbd_receiver.c, with `fencing resource-and-stonith`, `on-io-error detach`,
+It follows Linux 6.12's drbd_state.c and drbd_receiver.c, with `fencing resource-and-stonith`, `on-io-error detach`,
 `on-no-data-accessible suspend-io` and a helper that fences nobody.
 Each side notices the end of a connection or of a resynchronization by itself.
-It leaves out the two windows that docs/design/replication.md names: it takes a change of the metadata to be on the disk
-at once, and a source that has missed the end of a resynchronization to have a generation of its own.
+Where the kernel goes on before its metadata is written, a fault can undo that change.
 """
 
 from __future__ import annotations
@@ -25,12 +24,15 @@ class Side(NamedTuple):
     frozen: bool = False
     mounted: bool = False
     discards: bool = False
-    # In the metadata: the disk's state, whether the peer is known to be worse, whether there is a generation that the
-    # peer lacks, and whether it has gone down as a primary.
+    # In the metadata: the disk's state, whether the peer is known to be worse, the current UUID, the bitmap's UUID
+    # (0 for none), and whether it has gone down as a primary.
     stored: Disk = Disk.INCONSISTENT
     peer_outdated: bool = False
-    ahead: bool = False
+    generation: int = 0
+    base: int = 0
     crashed: bool = False
+    # What the disk still has as `generation`, `base` and `peer_outdated`, while a change of them is being written.
+    unwritten: tuple[int, int, bool] | None = None
     # Whether its data has every write that was acknowledged.
     complete: bool = True
 
@@ -40,6 +42,17 @@ class Side(NamedTuple):
 
     def with_disk(self, disk: Disk) -> Side:
         return self._replace(disk=disk, stored=min(disk, Disk.CONSISTENT))
+
+    def writing(self, before: Side) -> Side:
+        old = before.unwritten or (before.generation, before.base, before.peer_outdated)
+        return self._replace(unwritten=old if old != (self.generation, self.base, self.peer_outdated) else None)
+
+    def written(self) -> Side:
+        return self._replace(unwritten=None) if self.unwritten else self
+
+    def interrupted(self) -> Side:
+        generation, base, peer_outdated = self.unwritten or (self.generation, self.base, self.peer_outdated)
+        return self._replace(generation=generation, base=base, peer_outdated=peer_outdated, unwritten=None)
 
     def seeing(self, peer_disk: Disk) -> Side:
         known = self.peer_outdated if self.disk is Disk.NONE else peer_disk in (Disk.INCONSISTENT, Disk.OUTDATED)
@@ -56,17 +69,27 @@ class Pair(NamedTuple):
         return Pair(self.b, self.a, self.wire)
 
 
-def _rotated(side: Side) -> Side:
-    return side._replace(ahead=side.ahead or side.disk is Disk.UP_TO_DATE)
+def _unused_uuid(*sides: Side) -> int:
+    return 1 + max(max(side.generation, side.base, *(side.unwritten or ())) for side in sides)
 
 
-def _disconnected(side: Side, link: Link, *, fencing: bool) -> Side:
+def _renewed(side: Side, other: Side) -> Side:
+    """As `drbd_uuid_new_current` does."""
+    return side._replace(generation=_unused_uuid(side, other), base=side.generation)
+
+
+def _rotated(side: Side, other: Side) -> Side:
+    """The kernel begins no generation while the bitmap has a UUID, which it also has during a resynchronization."""
+    return _renewed(side, other) if side.disk is Disk.UP_TO_DATE and not side.base else side
+
+
+def _disconnected(side: Side, other: Side, link: Link, *, fencing: bool) -> Side:
     if side.link is not Link.CONNECTED:
         return side._replace(link=link)
     worse = side.peer_disk in (Disk.INCONSISTENT, Disk.OUTDATED)
     freezes = side.primary and (side.disk is Disk.NONE or (fencing and not worse))
     side = side._replace(link=link, peer_disk=side.peer_disk if worse else Disk.NONE, frozen=side.frozen or freezes)
-    return _rotated(side) if side.primary and not side.frozen else side
+    return _rotated(side, other) if side.primary and not side.frozen else side
 
 
 def perform(pair: Pair, action: Action, *, fencing: bool = True) -> Pair | None:
@@ -78,7 +101,7 @@ def perform(pair: Pair, action: Action, *, fencing: bool = True) -> Pair | None:
         return None if a.up else Pair(a._replace(up=True, disk=disk, peer_disk=peer_disk), b, wire)
     if action is Action.THAW:
         # The writes that were waiting are acknowledged.
-        return acknowledge(Pair(_rotated(a)._replace(frozen=False), b, wire))
+        return acknowledge(Pair(_rotated(a, b)._replace(frozen=False), b, wire))
     if action is Action.STOP:
         return power_cut(pair)
     return _change(pair, action, fencing=fencing) if a.up else None
@@ -88,19 +111,22 @@ def _change(pair: Pair, action: Action, *, fencing: bool) -> Pair | None:
     (a, b, wire), new = pair, None
     match action:
         case Action.DISCONNECT:
-            new, wire = _disconnected(a, Link.STANDALONE, fencing=fencing), False
+            new, wire = _disconnected(a, b, Link.STANDALONE, fencing=fencing), False
         case Action.CONNECT | Action.CONNECT_AS_STALE if a.link is Link.STANDALONE:
             new = a._replace(link=Link.CONNECTING, discards=action is Action.CONNECT_AS_STALE)
         case Action.OUTDATE if a.disk > Disk.OUTDATED:
             new = a.with_disk(Disk.OUTDATED)
         case Action.INITIALIZE if wire and a.disk is b.disk is Disk.INCONSISTENT:
-            new, b = (side.with_disk(Disk.UP_TO_DATE).seeing(Disk.UP_TO_DATE) for side in (a, b))
+            new, b = (s.with_disk(Disk.UP_TO_DATE).seeing(Disk.UP_TO_DATE)._replace(generation=1) for s in (a, b))
         case Action.PROMOTE if a.disk is Disk.UP_TO_DATE and not (a.link is Link.CONNECTED and b.primary):
             alone = a.link is not Link.CONNECTED or not wire
             if not (alone and fencing and a.peer_disk not in (Disk.INCONSISTENT, Disk.OUTDATED)):
-                new = a._replace(primary=True, discards=False, ahead=a.ahead or alone or a.peer_disk is Disk.NONE)
+                new = (_rotated(a, b) if alone or a.peer_disk is Disk.NONE else a)._replace(
+                    primary=True, discards=False
+                )
         case Action.PROMOTE_ALONE if a.disk is not Disk.NONE:
-            new = a.with_disk(Disk.UP_TO_DATE).seeing(Disk.OUTDATED)._replace(primary=True, ahead=True, discards=False)
+            new = _rotated(a, b) if a.disk is Disk.UP_TO_DATE else _renewed(a, b)
+            new = new.with_disk(Disk.UP_TO_DATE).seeing(Disk.OUTDATED)._replace(primary=True, discards=False)
         case Action.MOUNT if a.primary and not a.frozen:
             new = a._replace(mounted=True)
         case Action.DEMOTE if not a.frozen:
@@ -110,16 +136,16 @@ def _change(pair: Pair, action: Action, *, fencing: bool) -> Pair | None:
 
 def power_cut(pair: Pair) -> Pair:
     """Of side a."""
-    a = pair.a
-    kept = {name: getattr(a, name) for name in ("stored", "peer_outdated", "ahead", "complete")}
+    a = pair.a.interrupted()
+    kept = {name: getattr(a, name) for name in ("stored", "peer_outdated", "generation", "base", "complete")}
     return Pair(Side(**kept, crashed=a.crashed or a.primary), pair.b, False)
 
 
 def disk_failure(pair: Pair) -> Pair:
     """Of side a. Its metadata stays as it is, and says nothing of it later."""
-    a, b, wire = pair
+    a, b, wire = pair.a.interrupted(), pair.b, pair.wire
     if wire:
-        b = (_rotated(b) if a.primary or b.primary else b).seeing(Disk.NONE)
+        b = (_rotated(b, a) if a.primary or b.primary else b).seeing(Disk.NONE).writing(b)
     frozen = a.frozen or (a.primary and a.peer_disk is not Disk.UP_TO_DATE)
     return Pair(a._replace(disk=Disk.NONE, crashed=a.crashed or a.primary, frozen=frozen), b, wire)
 
@@ -147,14 +173,19 @@ def serves_stale_data(pair: Pair) -> bool:
 def by_itself(pair: Pair, *, fencing: bool = True) -> Iterator[Pair]:
     """What the kernel of side a may do next."""
     a, b, wire = pair
+    if a.unwritten:
+        # One thread does both, so the metadata is written before the kernel's next change.
+        yield Pair(a.written(), b, wire)
+        return
     if a.link is Link.CONNECTED and not wire:
-        yield Pair(_disconnected(a, Link.CONNECTING, fencing=fencing), b, wire)
+        yield Pair(_disconnected(a, b, Link.CONNECTING, fencing=fencing), b, wire)
     if a.link is b.link is Link.CONNECTING:
         yield _handshake(pair)
     if wire and a.disk is Disk.INCONSISTENT and b.disk is Disk.UP_TO_DATE:
-        yield Pair(a.with_disk(Disk.UP_TO_DATE)._replace(complete=b.complete, ahead=False, crashed=False), b, wire)
+        equal = a._replace(complete=b.complete, generation=b.generation, base=0, crashed=False)
+        yield Pair(equal.with_disk(Disk.UP_TO_DATE), b, wire)
     if wire and a.peer_disk is Disk.INCONSISTENT and b.disk is Disk.UP_TO_DATE is a.disk:
-        yield Pair(a.seeing(Disk.UP_TO_DATE)._replace(ahead=False, crashed=False), b, wire)
+        yield Pair(a.seeing(Disk.UP_TO_DATE)._replace(base=0, crashed=False).writing(a), b, wire)
 
 
 def _handshake(pair: Pair) -> Pair:
@@ -162,7 +193,7 @@ def _handshake(pair: Pair) -> Pair:
     refused = Pair(a._replace(link=Link.STANDALONE), b._replace(link=Link.STANDALONE), False)
     if Disk.NONE in (a.disk, b.disk):
         # A primary without a disk connects only to the generation that it had.
-        other_generation = (a.ahead or b.ahead) and any(side.primary and side.disk is Disk.NONE for side in (a, b))
+        other_generation = a.generation != b.generation and any(s.primary and s.disk is Disk.NONE for s in (a, b))
         if other_generation or (a.primary and b.primary):
             return refused
         return _connected(a, b)
@@ -174,33 +205,56 @@ def _handshake(pair: Pair) -> Pair:
     if source == "b":
         return _handshake(pair.mirrored()).mirrored()
     if source == "a":
-        # Until the source has seen the end, it is the source again.
-        a = a.with_disk(Disk.UP_TO_DATE)._replace(ahead=True)
-        return refused if b.primary else _connected(a, b.with_disk(Disk.INCONSISTENT))
+        # The resynchronization has a UUID of its own. Until the source has seen the end, it is the source again.
+        a = a.with_disk(Disk.UP_TO_DATE)._replace(base=_unused_uuid(a, b))
+        b = b.with_disk(Disk.INCONSISTENT)._replace(generation=a.base, base=0)
+        return refused if b.primary else _connected(a, b)
     if b.frozen and a.disk is Disk.CONSISTENT:
         return _handshake(pair.mirrored()).mirrored()
     if a.frozen and b.disk is Disk.CONSISTENT:
         # "Can not thaw IO with an only Consistent peer": it completes its pending writes, and hangs up. The peer may
         # have found itself up to date by then.
-        return Pair(_rotated(a), b.with_disk(Disk.UP_TO_DATE)._replace(complete=b.complete and not a.mounted), False)
+        b = b.with_disk(Disk.UP_TO_DATE)._replace(complete=b.complete and not a.mounted)
+        return Pair(_rotated(a, b), b, False)
     return _connected(a.with_disk(Disk.UP_TO_DATE), b.with_disk(Disk.UP_TO_DATE))
 
 
 def _source(a: Side, b: Side) -> str:
+    """As `drbd_uuid_compare` and `drbd_sync_handshake` choose."""
     if Disk.INCONSISTENT in (a.disk, b.disk):
         return "b" if a.disk is Disk.INCONSISTENT else "a"
-    if a.ahead and b.ahead:
+    if a.generation != b.generation:
+        if a.generation == b.base or b.generation == a.base:
+            return "b" if a.generation == b.base else "a"
         return "split" if a.discards == b.discards else "b" if a.discards else "a"
-    if a.ahead or b.ahead:
-        return "a" if a.ahead else "b"
+    if a.base or b.base:
+        return "a" if a.base else "b"
     if a.crashed or b.crashed:
         return "a" if a.primary or (a.crashed and not b.primary) else "b"
     return ""
 
 
 def _connected(a: Side, b: Side) -> Pair:
+    # "D_CONSISTENT and D_OUTDATED vanish when we get connected", even to a peer that has no disk to compare.
+    a, b = (side.with_disk(Disk.UP_TO_DATE) if side.disk >= Disk.OUTDATED else side for side in (a, b))
+
     def join(side: Side, other: Side) -> Side:
-        side = _rotated(side) if other.disk is Disk.NONE and (side.primary or other.primary) else side
+        side = _rotated(side, other) if other.disk is Disk.NONE and (side.primary or other.primary) else side
         return side._replace(link=Link.CONNECTED, frozen=False).seeing(other.disk)
 
     return Pair(join(a, b), join(b, a), True)
+
+
+def renumbered(pair: Pair) -> Pair:
+    """With the smallest numbers as UUIDs. Only their equality matters."""
+    numbers = {0: 0}
+
+    def number(uuid: int) -> int:
+        return numbers.setdefault(uuid, len(numbers))
+
+    def of_side(side: Side) -> Side:
+        old = side.unwritten
+        side = side._replace(generation=number(side.generation), base=number(side.base))
+        return side._replace(unwritten=(number(old[0]), number(old[1]), old[2])) if old else side
+
+    return Pair(of_side(pair.a), of_side(pair.b), pair.wire)

@@ -12,11 +12,10 @@ from kybern.api.records.replication import (
     FAILOVER,
     FILES_FAULT_PREFIX,
     FIRST_PORT,
-    INCOMPLETE,
     INSTALL,
     MAX_VOLUMES,
     OTHER_FILES,
-    UNCONNECTED,
+    UNCONFIRMED,
     Replication,
     Standing,
 )
@@ -135,10 +134,6 @@ def _trouble(record: Replication, node: str, ready: Container[str]) -> str:
     return f"node {node} says: {sentence(record.faults[node].message, 500)}" if record.is_broken(node) else ""
 
 
-def _is_cut_off(record: Replication, node: str) -> bool:
-    return record.faults.get(node) in (INCOMPLETE, UNCONNECTED)
-
-
 def _no_connection(record: Replication) -> tuple[str, Next]:
     text = f"Let pod traffic pass between them, and keep TCP port {FIRST_PORT + record.minor} free and open. On either"
     return f"nodes {record.primary} and {record.peer} cannot connect", Next(
@@ -151,12 +146,17 @@ def _unusable(record: Replication, claim: Ref, ready: Container[str]) -> Finding
     if record.disputed:
         cause = (
             f"The record of the volume of {claim.name} is older than its copies, as after a restore of the store. "
-            f"Node {record.disputed} was its last primary. Until you choose a copy, it freezes if one is lost."
+            f"Node {record.disputed} has the newest copy. Until you choose a copy, it freezes if one is lost."
         )
+        if record.failed:
+            cause = (
+                f"The disk of node {primary} failed under the volume of {claim.name}, and then both copies were "
+                f"restarted. Node {peer} has every acknowledged write, unless its own disk had failed just before."
+            )
         step = Next("Continue with the copy of that node", _promote(claim, record.disputed))
         return Finding(reasons.VOLUME_DISPUTED, cause, step, claim)
     of_primary, of_peer = _trouble(record, primary, ready), _trouble(record, peer, ready) if peer else ""
-    if record.blank or not (of_primary or _is_cut_off(record, primary)) or (record.whole and not of_peer):
+    if record.blank or not (of_primary or record.is_cut_off(primary)) or (record.whole and not of_peer):
         return None
     why, step = _choice(record, claim, ready) if of_primary or of_peer else _no_connection(record)
     return Finding(reasons.VOLUME_UNAVAILABLE, f"The volume of {claim.name} has no usable copy: {why}.", step, claim)
@@ -170,6 +170,8 @@ def _choice(record: Replication, claim: Ref, ready: Container[str]) -> tuple[str
     for node in set(holders) - missing.keys():
         if record.is_incomplete(node):
             why += f", and the copy on node {node} is incomplete"
+        elif record.faults.get(node) == UNCONFIRMED:
+            why += f", and node {node} cannot tell whether its copy is the newest, as the store may have been restored"
         elif record.standing is Standing.STALE:
             why += f", and the copy on node {node} is older"
         else:
@@ -189,7 +191,7 @@ def _choice(record: Replication, claim: Ref, ready: Container[str]) -> tuple[str
 
 def _degraded(record: Replication, claim: Ref, ready: Container[str]) -> Finding | None:
     failing = next((node for node in (record.primary, record.peer) if node and _trouble(record, node, ready)), "")
-    cut_off = any(_is_cut_off(record, node) for node in (record.primary, record.peer))
+    cut_off = any(record.is_cut_off(node) for node in (record.primary, record.peer))
     behind = record.primary if record.catching_up == record.primary else "" if record.whole else record.peer
     if not (failing or cut_off) and (
         (record.whole and not behind) or (record.blank and record.peer and record.minor >= 0)

@@ -84,6 +84,7 @@ class Fault(Record, frozen=True):
 INCOMPLETE = Fault("its copy is incomplete, and cannot catch up without the other", of_copy=True)
 OTHER_FILES = Fault("its files are not the copy that held the data; is the right disk mounted?", of_copy=True)
 UNCONNECTED = Fault("its copy cannot connect to the other", of_copy=True)
+UNCONFIRMED = Fault("the store may have been restored, and its copy has not met the other since", of_copy=True)
 DISK_HANGS = Fault("the disk of its copy does not answer", of_copy=True, of_disk=True)
 DEVICE_HANGS = Fault("its DRBD device hangs, although the disk answers", of_copy=True)
 # A fault's message begins with this text if the copy's files are missing or damaged. The path of their folder follows.
@@ -123,6 +124,10 @@ class Replication(Record, frozen=True):
     standing: Standing = Standing.STALE
     # The peer has restarted its device and asks to connect. It must not take over meanwhile.
     waiting: bool = False
+    # DRBD's current UUID and bitmap UUID of the peer's copy, when it asked. Empty if they are not known.
+    generations: tuple[int, ...] = ()
+    # The primary's disk has failed while it served, so the peer may have acknowledged writes that only the peer has.
+    failed: bool = False
     move: Move = Move.NONE
     # The volume has no file system yet, so there is no data to lose.
     blank: bool = False
@@ -142,7 +147,7 @@ class Replication(Record, frozen=True):
     # If set, no copy's files are removed or replaced, because the volume is retained or they may be the best data that
     # is left.
     keep_files: bool = False
-    # The node that was the primary in a later term than the record had, as happens after a restore of the store. While
+    # The node that probably has the newest copy, when the record cannot tell, as after a restore of the store. While
     # this is set, no node acts on the record.
     disputed: str = ""
     # Why pods that ask for a failover would not get one; empty if nothing prevents it.
@@ -184,6 +189,8 @@ class Replication(Record, frozen=True):
             return False
         if self.disputed or self.is_broken(self.other(node)) or self.is_incomplete(self.other(node)):
             return True
+        if UNCONFIRMED in self.faults.values():
+            return True
         return node == self.primary and not self.whole
 
     def hangs(self, node: str) -> bool:
@@ -200,14 +207,19 @@ class Replication(Record, frozen=True):
 
     def is_broken(self, node: str) -> bool:
         """Return whether a node reports its copy as unusable, other than for a missing connection to the other node."""
-        return (fault := self.faults.get(node)) is not None and fault.of_copy and fault not in (INCOMPLETE, UNCONNECTED)
+        return (fault := self.faults.get(node)) is not None and fault.of_copy and not self.is_cut_off(node)
+
+    def is_cut_off(self, node: str) -> bool:
+        """Return whether a node reports that its copy is unusable until it has met the other."""
+        return self.faults.get(node) in (INCOMPLETE, UNCONNECTED, UNCONFIRMED)
+
+    def settled(self, standing: Standing) -> Replication:
+        """Return the record with a new standing that has been established, and without the questions before it."""
+        return replace(self, standing=standing, waiting=False, generations=(), failed=False)
 
     def swapped(self, standing: Standing) -> Replication:
         """Return the record with the roles of primary and peer exchanged, in a new term."""
-        return replace(
-            self, primary=self.peer, peer=self.primary, standing=standing, waiting=False, move=Move.NONE,
-            term=self.term + 1,
-        )  # fmt: skip
+        return replace(self.settled(standing), primary=self.peer, peer=self.primary, move=Move.NONE, term=self.term + 1)
 
 
 def record_of(annotations: Mapping[str, str]) -> Replication | None:

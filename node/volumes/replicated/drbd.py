@@ -9,6 +9,7 @@ import asyncio
 import errno
 import os
 import re
+import secrets
 import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -36,6 +37,7 @@ _DEVICE = re.compile(r"^ *(\d+): cs:(\w+)(?: ro:(\w+)/(\w+) ds:(\w+)/(\w+) . (\S
 DIRECT_READ = "import mmap, os, sys; os.readv(os.open(sys.argv[1], os.O_RDONLY | os.O_DIRECT), [mmap.mmap(-1, 4096)])"
 # A device that is not frozen and expects nothing of its peer (pe), but has requests (ap). dw and dr count finished KiB.
 _BUSY = re.compile(r" r\S+\n.* (dw:\d+ dr:\d+) .* pe:0 .* ap:[1-9]")
+_UUIDS = re.compile(r"([0-9A-F]{16}):([0-9A-F]{16}):")
 _DAMAGE = re.compile(r"No valid meta.data|device too small|smaller than requested")
 _DISKS = {
     "Inconsistent": Disk.INCONSISTENT, "Negotiating": Disk.INCONSISTENT, "Attaching": Disk.INCONSISTENT,
@@ -94,6 +96,7 @@ def parse_status(text: str) -> dict[int, Status]:
             link=Link.STANDALONE if activity in ("StandAlone", "Unconfigured") else link,
             peer_disk=_DISKS.get(peer_disk, Disk.NONE),
             frozen=flags.startswith("s"),
+            paused="u" in flags,
         )
         devices[int(minor)] = Status(copy, activity, int(differing or 0) << 10, peer_role == "Primary")
     return devices
@@ -261,20 +264,56 @@ class Device:
             for loop in loops:
                 await run("losetup", "--detach", loop, check=False)
 
+    async def generations(self) -> tuple[int, int]:
+        """Return DRBD's current UUID and that of its bitmap, which is 0 if there is none."""
+        await self.wait_for_disk()
+        said = await self._host.run("drbdsetup", "get-gi", str(self._minor))
+        if (uuids := _UUIDS.match(said.stdout)) is None:
+            raise OSError(f"DRBD does not tell the generation of its data: {said.stdout} {said.stderr}")
+        # The lowest bit only says whether the device is primary.
+        return int(uuids[1], 16) & ~1, int(uuids[2], 16) & ~1
+
     async def connect(self, ends: Endpoints, *, stale: bool) -> None:
         """Start connecting to the peer. A `stale` copy discards its own changes if both copies have been written to."""
+        await self.pause_resync()
         addresses = (f"ipv4:{address}:{FIRST_PORT + self._minor}" for address in (ends.local, ends.remote))
-        options = (*_NETWORK, *(["--discard-my-data"] if stale else []), f"--shared-secret={ends.secret}")
-        # The exit code is checked below, because the usual error would quote the secret.
-        done = await self._change("connect", self._name, *addresses, *options, check=False)
+        options = (*_NETWORK, *(["--discard-my-data"] if stale else []))
+        await self._change_with_secret(ends.secret, "connect", self._name, *addresses, *options)
+
+    async def _change_with_secret(self, secret: str, *words: str) -> None:
+        """Run a drbdsetup command that sets the shared secret, which the usual error would quote."""
+        done = await self._change(*words, f"--shared-secret={secret}", check=False)
         if done.returncode:
-            raise OSError(errno.EIO, f"DRBD cannot connect: {done.stderr.replace(ends.secret, '...')}")
+            raise OSError(errno.EIO, f"DRBD cannot connect: {done.stderr.replace(secret, '...')}")
+
+    async def _addresses(self) -> tuple[str, ...]:
+        """Return the local and the remote address that name the connection, or nothing if there is none."""
+        found = dict(re.findall(r"_(this|remote)_host \{\s*address\s+ipv4 ([\d.:]+);", await self._settings()))
+        return (found["this"], found["remote"]) if len(found) == 2 else ()
 
     async def disconnect(self) -> None:
         """Break the connection as a failure would: an orderly end lets a primary go on without freezing."""
-        found = dict(re.findall(r"_(this|remote)_host \{\s*address\s+ipv4 ([\d.:]+);", await self._settings()))
-        if len(found) == 2:
-            await self._change("disconnect", found["this"], found["remote"], "--force")
+        if addresses := await self._addresses():
+            await self._change("disconnect", *addresses, "--force")
+
+    async def set_secret(self, secret: str) -> None:
+        """Change the secret with which the kernel connects again. The present connection stays."""
+        if addresses := await self._addresses():
+            await self._change_with_secret(secret, "net-options", *addresses)
+
+    async def resync(self) -> None:
+        """Let the paused resynchronization run, after taking away the secret that a further connection would need."""
+        await self.set_secret(secrets.token_hex(16))
+        await self._setup("resume-sync")
+
+    async def pause_resync(self) -> None:
+        """Make every resynchronization wait for `resync`."""
+        if (status := await self.status()) is not None and not status.copy.paused:
+            await self._setup("pause-sync")
+
+    async def renew(self) -> None:
+        """Begin a new generation of the data. The device must be disconnected."""
+        await self._setup("new-current-uuid")
 
     async def outdate(self) -> None:
         """Mark this copy as outdated in DRBD, which means that the peer has newer data."""

@@ -9,7 +9,15 @@ from enum import IntEnum, auto
 
 from msgspec.structs import replace
 
-from kybern.api.records.replication import INCOMPLETE, MAX_FAULT_LENGTH, UNCONNECTED, Fault, Replication, Standing
+from kybern.api.records.replication import (
+    INCOMPLETE,
+    MAX_FAULT_LENGTH,
+    UNCONFIRMED,
+    UNCONNECTED,
+    Fault,
+    Replication,
+    Standing,
+)
 from kybern.clock import Clock
 from node.volumes.replicated.protocol import Copy, Disk, Link
 
@@ -74,10 +82,10 @@ class Faults:
         if fault is not None:
             self._faults[source] = fault, known[1] if known else self._clock.monotonic() + _DELAYS.get(source, 0.0)
 
-    def judge(self, record: Replication, copy: Copy | None) -> None:
+    def judge(self, record: Replication, copy: Copy | None, *, unconfirmed: bool) -> None:
         """Update the faults of the connection and the disk from the device's state, and clear any hang."""
         self.note(Source.HANG, None)
-        self.note(Source.LINK, self._connection_fault(record, copy) if copy is not None else None)
+        self.note(Source.LINK, self._connection_fault(record, copy, unconfirmed) if copy is not None else None)
         if copy is None:
             return
         if copy.disk is Disk.NONE and Source.STEP not in self:
@@ -86,12 +94,14 @@ class Faults:
             # The fault is cleared only now, because a disk with a bad block fails again in every resynchronization.
             self.note(Source.DISK, None)
 
-    def _connection_fault(self, record: Replication, copy: Copy) -> Fault | None:
+    def _connection_fault(self, record: Replication, copy: Copy, unconfirmed: bool) -> Fault | None:
         """Return the fault of a copy that is unusable because it has no connection to its peer, or None."""
-        if copy.link is Link.CONNECTED or is_current(record, self._node, copy):
+        if copy.link is Link.CONNECTED or (is_current(record, self._node, copy) and not unconfirmed):
             return None
         if copy.disk is Disk.INCONSISTENT and not record.blank:
             return INCOMPLETE
+        if unconfirmed:
+            return UNCONFIRMED
         return None if self._node == record.primary and record.standing is Standing.STALE else UNCONNECTED
 
     def added_to(self, record: Replication, copy: Copy | None) -> Replication:

@@ -46,6 +46,12 @@ class Memory(msgspec.Struct, frozen=True):
     claims: tuple[str, ...] = ()
     # The copy has been the only current copy, and no peer has caught up with it since.
     alone: bool = False
+    # DRBD's bitmap UUID when the copy last went on alone.
+    base: int = 0
+    # A revision of the store in whose epoch the node has confirmed the record, and the node that had the other copy.
+    # Stored (0.6.0): it noted neither, and its copies take the first record that they see as confirmed.
+    revision: int = 0
+    partner: str = ""
 
 
 def metadata_size(size: int) -> int:

@@ -9,8 +9,14 @@ from kybern.api.records import replication
 from kybern.api.records.replication import Replication, Standing
 from kybern.formats.trash import Removal
 from node.volumes import identity
+from node.volumes.replicated import protocol
 from node.volumes.replicated.files import Memory
 from node.volumes.replicated.protocol import Copy, Disk, Link
+
+# A new epoch of the store skips a revision for each microsecond since the last epoch began.
+_MIN_EPOCH_JUMP = 1_000_000
+# A node notes the revision again after this many, so that ordinary writes never add up to such a jump.
+REVISION_STEP = 100_000
 
 
 def _claim_uid(volume: StorageObject, record: Replication) -> str:
@@ -34,6 +40,32 @@ def with_claim(memory: Memory, volume: StorageObject, record: Replication) -> Me
     claims = identity.with_claim(memory.claims, claim)
     # No change of term announces the first primary.
     return replace(memory, volume=volume.uid, claims=claims, primary=memory.primary or record.primary)
+
+
+def is_unconfirmed(memory: Memory | None, revision: int) -> bool:
+    """Whether the store, now at `revision`, may have been restored since the node last confirmed its record."""
+    if memory is None or not memory.revision:
+        return False
+    return not 0 <= revision - memory.revision < _MIN_EPOCH_JUMP
+
+
+def has_other_partner(memory: Memory | None, record: Replication, node: str) -> bool:
+    """Whether a primary has last shared the volume with another node than the record's peer."""
+    return memory is not None and node == record.primary and memory.partner not in ("", record.peer)
+
+
+def confirmed(memory: Memory, record: Replication, node: str, copy: Copy | None, revision: int) -> Memory:
+    """Return a copy's history with what a later restore is judged by, unless the record is in doubt itself."""
+    unconfirmed = is_unconfirmed(memory, revision)
+    if unconfirmed and not protocol.confirms(record, node, copy, memory.term, memory.base):
+        return memory
+    if unconfirmed or not memory.revision or revision - memory.revision >= REVISION_STEP:
+        memory = replace(memory, revision=revision)
+    if copy is None or copy.link is Link.STANDALONE or not has_other_partner(memory, record, node):
+        memory = replace(memory, partner=record.other(node))
+    if copy is not None and copy.base and node == record.primary and record.standing is Standing.STALE:
+        memory = replace(memory, base=copy.base)
+    return memory
 
 
 def is_alone(memory: Memory, record: Replication, node: str, copy: Copy | None) -> bool:

@@ -2,14 +2,15 @@
 
 Safety rests on three facts of DRBD with `fencing resource-and-stonith`: a primary that loses an up-to-date peer freezes
 until it is told to go on; a disk is UpToDate only if it has been so since it was last compared with the other; and one
-that fails is no longer UpToDate. tests/property/node/replication checks every order of steps and faults.
+that fails is no longer UpToDate. `believed` corrects the second where DRBD is too hopeful.
+tests/property/node/replication checks every order of steps and faults.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import dataclasses
 from dataclasses import dataclass
-from enum import Enum, IntEnum, auto
+from enum import IntEnum, StrEnum, auto
 
 from msgspec.structs import replace
 
@@ -28,7 +29,7 @@ class Disk(IntEnum):
     UP_TO_DATE = auto()
 
 
-class Link(Enum):
+class Link(StrEnum):
     """The state of the DRBD connection to the other copy."""
 
     STANDALONE = auto()
@@ -46,11 +47,17 @@ class Copy:
     peer_disk: Disk = Disk.NONE
     frozen: bool = False
     mounted: bool = False
+    # No resynchronization runs before this node has allowed it.
+    paused: bool = False
+    # DRBD's current UUID, and that of its bitmap. They are read only while there is no connection, and are 0 otherwise.
+    generation: int = 0
+    # If there is one, this copy has, or may have, writes that the other lacks.
+    base: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """The inputs of `decide` besides the record and the device: use by pods, and the connection's timeout."""
+    """The inputs of `decide` besides the record and the device: use by pods, a timeout, and a restore."""
 
     # Whether a pod on this node has the volume.
     in_use: bool = False
@@ -58,19 +65,28 @@ class Facts:
     needed: bool = True
     # The copies have had their time to connect.
     overdue: bool = False
+    # The store may have been restored, and this node has not been able to confirm the record since.
+    unconfirmed: bool = False
 
 
-class Action(Enum):
+class Action(StrEnum):
     """The operations that a node can perform on its DRBD device."""
 
     # Attach the disk; it is neither connected nor primary then.
     START = auto()
     # Fail the frozen writes, end the containers, and remove the device.
     STOP = auto()
+    # Connect, with any resynchronization paused.
     CONNECT = auto()
     # Connect, and lose if both have written.
     CONNECT_AS_STALE = auto()
     DISCONNECT = auto()
+    # Keep the kernel from connecting again by itself, and let the resynchronization run.
+    RESYNC = auto()
+    # Pause later resynchronizations, and let the kernel connect again by itself.
+    END_RESYNC = auto()
+    # Begin a generation that the peer lacks.
+    RENEW = auto()
     OUTDATE = auto()
     # Declare two new disks equal.
     INITIALIZE = auto()
@@ -102,15 +118,55 @@ def decide(record: Replication, node: str, copy: Copy | None, facts: Facts) -> S
         return None
     if copy is None:
         return Step(action=Action.START)
-    if node == record.primary:
-        rules = (_record_peer, _fence, _go_on_alone, _connect, _serve)
-        outcomes: Iterator[_Outcome] = (rule(record, copy, facts) for rule in rules)
-        outcome = next((one for one in outcomes if one is not None), None)
-    else:
-        outcome = _decide_for_peer(record, copy)
+    copy = believed(record, copy)
+    of_primary = (_record_doubt, _guard_resync, _record_peer, _fence, _go_on_alone, _accept, _connect, _serve)
+    rules = of_primary if node == record.primary else (_guard_resync, _decide_for_peer)
+    outcome = next((one for rule in rules if (one := rule(record, copy, facts)) is not None), None)
     if isinstance(outcome, Replication):
         return Step(outcome)
     return Step(action=outcome) if isinstance(outcome, Action) else outcome
+
+
+def believed(record: Replication, copy: Copy) -> Copy:
+    """Return the device's state, with a disk that is UpToDate only in DRBD's own opinion counted as Consistent.
+
+    DRBD says UpToDate after a restart if its metadata calls the peer outdated, although that note may have outlived a
+    resynchronization. It also says so of any disk that meets a peer without one.
+    """
+    compared = copy.link is Link.CONNECTED and copy.peer_disk is not Disk.NONE
+    if copy.disk is not Disk.UP_TO_DATE or copy.primary or compared or record.standing is Standing.STALE:
+        return copy
+    if record.standing is Standing.CURRENT:
+        is_proven = copy.peer_disk is not Disk.OUTDATED
+    else:
+        # Each resynchronization changes the base, so none has begun since the peer asked for one.
+        is_proven = copy.peer_disk is Disk.INCONSISTENT or record.generations[:1] == (copy.base,)
+    return copy if is_proven else dataclasses.replace(copy, disk=Disk.CONSISTENT)
+
+
+def confirms(record: Replication, node: str, copy: Copy | None, term: int, base: int) -> bool:
+    """Whether a node may act on a record although the store may have been restored, and so have lost later changes.
+
+    A peer may once the record no longer calls it current, because only the primary can say that again. A primary may
+    if the other copy cannot have gone on without it.
+
+    Args:
+        record: The record as the store has it now.
+        node: This node's name.
+        copy: The state of its device.
+        term: The last term that it had seen before.
+        base: Its copy's base when it last went on alone. A later resynchronization may have ended without a trace here.
+    """
+    if node != record.primary:
+        return not record.whole
+    if record.blank or (record.standing is Standing.STALE and record.term > term):
+        # It has just been chosen, by its own takeover or by a person, and the other copy has waited for it since.
+        return True
+    if copy is None or copy.disk < Disk.OUTDATED:
+        return False
+    if copy.link is Link.CONNECTED:
+        return copy.peer_disk is not Disk.NONE and record.standing is not Standing.STALE
+    return bool(copy.base) and (copy.primary or copy.base == base)
 
 
 def must_freeze(copy: Copy) -> bool:
@@ -124,26 +180,53 @@ def must_freeze(copy: Copy) -> bool:
 _Outcome = Step | Replication | Action | None
 
 
-def _decide_for_peer(record: Replication, copy: Copy) -> _Outcome:
+def _guard_resync(record: Replication, copy: Copy, _: Facts) -> _Outcome:
+    """Both nodes' rule that a connection on which a resynchronization runs is not taken up again by the kernels.
+
+    If it breaks just as the resynchronization ends, the source goes on alone in the generation that the target has
+    adopted. After a failure of its disk, it would then accept the target's older data as its own.
+    """
+    if copy.link is not Link.CONNECTED or record.waiting or record.standing is Standing.STALE:
+        return None
+    disks = {copy.disk, copy.peer_disk}
+    if copy.paused:
+        return Action.RESYNC if disks == {Disk.UP_TO_DATE, Disk.INCONSISTENT} else None
+    return Action.END_RESYNC if disks == {Disk.UP_TO_DATE} else None
+
+
+def _decide_for_peer(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
     """Return the secondary's next step: stop, take over, disconnect, mark its disk as outdated, or connect."""
     if copy.primary or copy.disk is Disk.NONE:
         return Action.STOP
-    promotable = record.whole and copy.disk is Disk.UP_TO_DATE
+    if facts.unconfirmed and copy.link is Link.CONNECTED:
+        # The primary calls this copy current again at once, if it is.
+        return replace(record, standing=Standing.SYNCING)
+    promotable = record.whole and copy.disk is Disk.UP_TO_DATE and not facts.unconfirmed
     if promotable and record.move is Move.TAKEOVER:
         # Disconnected first, so that the old primary can acknowledge nothing more and this disk stays as it was seen.
         return record.swapped(Standing.STALE) if copy.link is Link.STANDALONE else Action.DISCONNECT
     stale = record.standing is Standing.STALE
     if copy.link is not Link.STANDALONE:
-        misjudged = record.whole and not promotable and copy.link is Link.CONNECTING
+        is_asked = record.whole or (record.failed and not record.generations)
+        misjudged = is_asked and not promotable and copy.link is Link.CONNECTING
         return Action.DISCONNECT if misjudged or (stale and not record.waiting) else None
     if promotable:
         return Action.CONNECT
     if stale and copy.disk > Disk.OUTDATED:
-        # An older record, from a restored store, would call it current.
+        # An older record would call it current, and a store that is rolled back with its machines begins no epoch.
         return Action.OUTDATE
     # The peer records this before it connects, because a frozen primary that meets a restarted peer acknowledges its
     # pending writes alone.
-    return Step(replace(record, waiting=True), Action.CONNECT_AS_STALE)
+    return Step(replace(record, waiting=True, generations=(copy.generation, copy.base)), Action.CONNECT_AS_STALE)
+
+
+def _record_doubt(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
+    """The primary's rule that records that the peer may be ahead: after a restore, or a failure of its own disk."""
+    if record.standing is Standing.STALE:
+        return replace(record, standing=Standing.SYNCING) if facts.unconfirmed else None
+    # A restart of the device would leave no trace of the failure. One that was never in use has failed to start.
+    has_failed = copy.disk is Disk.NONE and (copy.primary or copy.paused)
+    return replace(record, failed=True, generations=()) if has_failed and not record.failed else None
 
 
 def _record_peer(record: Replication, copy: Copy, _: Facts) -> _Outcome:
@@ -156,7 +239,7 @@ def _record_peer(record: Replication, copy: Copy, _: Facts) -> _Outcome:
     if must_freeze(copy):
         return Action.DISCONNECT
     standing = Standing.CURRENT if copy.peer_disk is Disk.UP_TO_DATE else Standing.SYNCING
-    return replace(record, standing=standing) if standing is not record.standing else None
+    return record.settled(standing) if standing is not record.standing else None
 
 
 def _fence(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
@@ -169,10 +252,12 @@ def _fence(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
         return None if serves_from_peer and record.whole else Action.STOP
     if copy.link is Link.CONNECTED or copy.disk is not Disk.UP_TO_DATE or record.standing is Standing.STALE:
         return None
-    if record.whole and record.move is Move.TAKEOVER:
+    if facts.unconfirmed or (record.whole and record.move is Move.TAKEOVER):
         return None
-    if record.standing is Standing.CURRENT or record.waiting or copy.frozen or facts.overdue:
-        return replace(record, standing=Standing.STALE) if copy.link is Link.STANDALONE else Action.DISCONNECT
+    # After an interrupted resynchronization, `_accept` must see the peer's generation again.
+    is_interrupted = copy.primary and not copy.paused
+    if record.standing is Standing.CURRENT or record.waiting or copy.frozen or is_interrupted or facts.overdue:
+        return record.settled(Standing.STALE) if copy.link is Link.STANDALONE else Action.DISCONNECT
     return None
 
 
@@ -183,7 +268,7 @@ def _may_write_alone(record: Replication) -> bool:
 
 def _go_on_alone(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
     """The primary's rule for a missing peer: thaw or promote if one copy is enough, and otherwise wait or stop."""
-    if not _may_write_alone(record):
+    if facts.unconfirmed or not _may_write_alone(record):
         # Frozen writes cannot be sent to a peer that has to catch up: they keep it from doing so.
         waits = copy.frozen and facts.needed and not record.waiting
         return Action.STOP if copy.primary and not record.whole and not waits else None
@@ -194,12 +279,33 @@ def _go_on_alone(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
     return Action.PROMOTE_ALONE if not copy.primary and copy.disk >= Disk.OUTDATED else None
 
 
+def _accept(record: Replication, copy: Copy, _: Facts) -> _Outcome:
+    """The primary's rule that accepts a waiting peer, once DRBD's comparison cannot contradict the record."""
+    if not record.waiting:
+        return None
+    has_data = copy.disk >= Disk.OUTDATED
+    if record.standing is Standing.STALE:
+        if has_data and copy.generation in record.generations:
+            # DRBD would take the peer's copy for an equal or a newer one.
+            return Action.RENEW
+    elif record.failed:
+        if not record.generations:
+            return None
+        if has_data and copy.generation == record.generations[0]:
+            # The peer may have acknowledged writes alone, and have gone down before it could store a new generation.
+            return replace(record, disputed=record.peer)
+    return Step(replace(record, standing=Standing.SYNCING, waiting=False, failed=False), Action.CONNECT)
+
+
 def _connect(record: Replication, copy: Copy, _: Facts) -> _Outcome:
-    """The primary's rule that accepts a waiting peer, connects to it, and initializes two new copies."""
-    if record.waiting:
-        return replace(record, standing=Standing.SYNCING, waiting=False)
-    if copy.link is Link.STANDALONE and record.standing is not Standing.STALE:
-        return Action.CONNECT
+    """The primary's rule that connects to the peer, and initializes two new copies."""
+    if copy.link is Link.STANDALONE and record.standing is not Standing.STALE and not record.failed:
+        if copy.disk is Disk.UP_TO_DATE:
+            return Action.CONNECT
+        # A restarted copy may be behind. Under `Current`, a meeting with a diskless peer would make it `believed`.
+        # The write also makes one fail that is still on its way from before the restart.
+        is_deposed = record.whole and record.move is Move.TAKEOVER
+        return None if is_deposed else Step(replace(record, standing=Standing.SYNCING), Action.CONNECT)
     new = record.blank and copy.link is Link.CONNECTED and copy.disk is copy.peer_disk is Disk.INCONSISTENT
     return Action.INITIALIZE if new else None
 

@@ -122,6 +122,10 @@ class Replica:
         self._work: asyncio.Task[None] | None = None
         self._probe: asyncio.Task[bool] | None = None
         self._copy: Copy | None = None
+        # The state of the device for which its generations were last read, and that state with them.
+        self._generations: tuple[Copy, Copy] | None = None
+        # The store's revision at the last live read, and as the watch has it.
+        self._revision = self._watched_revision = 0
         self._unconnected_since = self._synced_at = node.clock.monotonic()
         self._faults = Faults(volume.name, node.name, node.clock)
         self._failed_action: Action | None = None
@@ -145,10 +149,21 @@ class Replica:
         self.volume, self.record = volume, record
         self._changed.set()
 
-    def polled(self, status: Status | None) -> None:
-        """Wake the idle control loop if the device's polled state differs from the state that it last saw."""
-        if self._at_rest and status != self._status:
+    def polled(self, status: Status | None, revision: int) -> None:
+        """Wake the idle control loop if the device's state has changed, or the store's revision has moved far."""
+        self._watched_revision = revision
+        if self._at_rest and (status != self._status or self._is_behind):
             self._changed.set()
+
+    @property
+    def _is_behind(self) -> bool:
+        """Whether the record must be read again before it is judged, because the store may be in another epoch."""
+        newest = max(self._watched_revision, int(self.volume.metadata.resource_version or 0))
+        return not self._revision or newest - self._revision >= lineage.REVISION_STEP
+
+    @property
+    def _is_unconfirmed(self) -> bool:
+        return lineage.is_unconfirmed(self._memory, self._revision)
 
     async def run(self) -> None:
         """Run the control loop and its watchdogs until cancelled. Cancelling leaves the device as it is."""
@@ -244,7 +259,7 @@ class Replica:
         """Plan and run one step of the control loop, or report faults. Return whether the next may follow at once."""
         name, self._at_rest = self._node.name, False
         try:
-            if await self._plan(self.volume, self.record) is not None:
+            if await self._plan(self.volume, self.record) is not None or self._is_behind:
                 await self._wait_for_disk()
                 if self._copy is not None and self._copy.primary and protocol.must_freeze(self._copy):
                     await self._device.disconnect()
@@ -284,18 +299,25 @@ class Replica:
             return None
         status = await self._observe(record)
         if (memory := self._memory) is not None and memory.term > record.term and not self._is_foreign(record):
-            return lambda: self._write_record(volume, replace(record, term=memory.term, disputed=memory.primary))
+            return lambda: self._dispute(volume, replace(record, term=memory.term), memory.primary)
         if name in record.retired:
+            self._faults.judge(record, self._copy, unconfirmed=False)
             waits = record.holds_retired and status is None
             return (lambda: self._retire(volume, record)) if self._is_due(Action.START) and not waits else None
+        await self._remember(volume, record)
+        self._faults.judge(record, self._copy, unconfirmed=self._is_unconfirmed)
         step = protocol.decide(record, name, self._copy, await self._facts(volume, record)) or self._repair(record)
+        if (memory := self._memory) and self._copy and lineage.has_other_partner(memory, record, name):
+            # The record is from before a third node got a copy. That node may have taken over, and cannot be asked.
+            if self._copy.link is Link.STANDALONE and self._is_unconfirmed:
+                return lambda: self._dispute(volume, record, memory.partner)
+            step = step if self._copy.link is Link.STANDALONE else Step(action=Action.DISCONNECT)
         # A node that was retired and chosen again while it was cut off starts over like any new peer.
         is_new = name == record.peer and record.standing is Standing.STALE and name not in record.copies
         # So does a node whose last writes a resynchronization would overwrite.
         is_new = is_new or lineage.is_passed_over(self._memory, record, name)
         if status is not None and (self._stopping or is_new or (record.blank and self._is_foreign(record))):
             step = Step(action=Action.STOP)
-        await self._remember(volume, record)
         if step is not None:
             return (lambda: self._take_step(volume, record, step)) if self._is_due(step.action) else None
         self._faults.note(Source.STEP, None)
@@ -314,9 +336,12 @@ class Replica:
 
         Errors are ignored, because a disk that fails or hangs must not keep its node from stepping down.
         """
-        if (before := self._memory) is None or not self._is_expected(record) or self._is_foreign(record):
+        if (before := self._memory) is None or self._is_behind:
             return
-        memory = replace(before, term=record.term, primary=record.primary) if before.term < record.term else before
+        self._memory = memory = lineage.confirmed(before, record, self._node.name, self._copy, self._revision)
+        if not self._is_expected(record) or self._is_foreign(record):
+            return
+        memory = replace(memory, term=record.term, primary=record.primary) if memory.term < record.term else memory
         memory = replace(memory, alone=lineage.is_alone(memory, record, self._node.name, self._copy))
         purges = False
         if self._copy is not None and self._copy.disk is Disk.UP_TO_DATE and self._node.name in record.copies:
@@ -354,11 +379,21 @@ class Replica:
         if status is not None and self._work is None and (now := self._node.clock.monotonic()) >= self._inspect_at:
             self._inspect_at = now + _INSPECTION_INTERVAL
             await self._inspect(record, status.copy)
-        self._copy = dataclasses.replace(status.copy, mounted=self._mounted) if status is not None else None
-        self._faults.judge(record, self._copy)
+        copy = status and protocol.believed(record, await self._with_generations(status.copy))
+        self._copy = copy and dataclasses.replace(copy, mounted=self._mounted)
         if status is not None and status.copy.disk is Disk.UP_TO_DATE:
             self._restarts.reset()
         return status
+
+    async def _with_generations(self, copy: Copy) -> Copy:
+        """Add DRBD's UUIDs to the state of a disconnected device. They are read once for each state and step."""
+        if copy.link is Link.CONNECTED or copy.disk is Disk.NONE:
+            self._generations = None
+            return copy
+        if self._generations is None or self._generations[0] != copy:
+            generation, base = await self._device.generations()
+            self._generations = copy, dataclasses.replace(copy, generation=generation, base=base)
+        return self._generations[1]
 
     async def _inspect(self, record: Replication, copy: Copy) -> None:
         """Check for the faults that DRBD does not notice: a missing mount, file system errors and deleted files."""
@@ -393,7 +428,7 @@ class Replica:
             self._unconnected_since = now
         in_use = bool(record.move) and await around.in_use(record.folder)
         needed = bool(self._copy and self._copy.frozen) and around.is_needed(volume)
-        return Facts(in_use, needed, overdue=now - self._unconnected_since > CONNECT_TIMEOUT)
+        return Facts(in_use, needed, now - self._unconnected_since > CONNECT_TIMEOUT, self._is_unconfirmed)
 
     def _is_due(self, action: Action | None) -> bool:
         """Whether an action may run now, and need not wait for its back-off or for background work."""
@@ -415,14 +450,23 @@ class Replica:
     # --- the record
 
     async def _read_record(self) -> tuple[StorageObject, Replication]:
-        """Read the volume and its replication record from the API, bypassing the cache."""
+        """Read the volume and its replication record from the API, bypassing the cache.
+
+        It is a list, because only that tells the store's revision too.
+        """
+        labels, fields = replication.label_of(self._node.name), f"metadata.name={self.volume.name}"
         async with asyncio.timeout(_API_TIMEOUT):
-            volume = decode(await self._node.client.get(PERSISTENT_VOLUMES, self.volume.name), StorageObject)
+            listed = await self._node.client.list(PERSISTENT_VOLUMES, labels=labels, fields=fields)
+        volume = decode(listed.items[0], StorageObject) if listed.items else StorageObject()
         record = replication.record_of(volume.metadata.annotations)
         if volume.uid != self.volume.uid or record is None or record.minor != self.record.minor:
             raise TimeoutError("it is gone")
-        self.volume, self.record = volume, record
+        self.volume, self.record, self._revision = volume, record, listed.revision
         return volume, record
+
+    async def _dispute(self, volume: StorageObject, record: Replication, newest: str) -> bool:
+        """Write that the record is older than the copies, and which node has the newest."""
+        return await self._write_record(volume, replace(record, disputed=newest, failed=False))
 
     async def _write_record(self, volume: StorageObject, record: Replication) -> bool:
         """Write a replication record with this node's fault added, on condition that the volume has not changed."""
@@ -455,7 +499,7 @@ class Replica:
 
     async def _act(self, record: Replication, action: Action) -> None:
         """Perform one action of the protocol on the DRBD device. Mounting and demoting run in the background."""
-        device = self._device
+        device, self._generations = self._device, None
         match action:
             case Action.START:
                 await self._start(record)
@@ -464,6 +508,10 @@ class Replica:
             case Action.CONNECT | Action.CONNECT_AS_STALE:
                 ends = await self._node.surroundings.endpoints(record)
                 await device.connect(ends, stale=action is Action.CONNECT_AS_STALE)
+            case Action.END_RESYNC:
+                ends = await self._node.surroundings.endpoints(record)
+                await device.pause_resync()
+                await device.set_secret(ends.secret)
             case Action.PROMOTE | Action.PROMOTE_ALONE:
                 await device.promote(alone=action is Action.PROMOTE_ALONE)
             case Action.MOUNT:
@@ -475,6 +523,8 @@ class Replica:
             case _:
                 await {
                     Action.DISCONNECT: device.disconnect,
+                    Action.RESYNC: device.resync,
+                    Action.RENEW: device.renew,
                     Action.OUTDATE: device.outdate,
                     Action.INITIALIZE: device.initialize,
                     Action.THAW: device.thaw,
@@ -634,5 +684,6 @@ def _describe(step: Step) -> str:
     words = [step.action.name.lower().replace("_", " ")] if step.action is not None else []
     if (record := step.record) is not None:
         state = "asks to connect" if record.waiting else f"is {record.standing.lower()}"
-        words.insert(0, f"{record.primary} is the primary, and {record.peer} {state}")
+        failure = " with a failed disk" if record.failed else ""
+        words.insert(0, f"{record.primary} is the primary{failure}, and {record.peer} {state}")
     return "; ".join(words)

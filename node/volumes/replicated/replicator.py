@@ -73,7 +73,7 @@ class Replicator:
             with contextlib.suppress(OSError):
                 devices = await self._devices()
                 for (_, minor), (replica, _) in self._replicas.items():
-                    replica.polled(devices.get(minor))
+                    replica.polled(devices.get(minor), self.volumes.revision)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(POLL_INTERVAL if self._replicas else None):
                     await self._changed.wait()

@@ -12,8 +12,12 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from node.volumes.replicated.protocol import Action, Copy, Disk, Link
+from tests.property.node.replication.interning import interned
+
+_JUST_CREATED = 1
 
 
+@interned
 class Side(NamedTuple):
     # In the kernel's memory.
     up: bool = False
@@ -24,11 +28,14 @@ class Side(NamedTuple):
     frozen: bool = False
     mounted: bool = False
     discards: bool = False
+    paused: bool = False
+    # Its shared secret has been changed to one that nobody knows.
+    sealed: bool = False
     # In the metadata: the disk's state, whether the peer is known to be worse, the current UUID, the bitmap's UUID
     # (0 for none), and whether it has gone down as a primary.
     stored: Disk = Disk.INCONSISTENT
     peer_outdated: bool = False
-    generation: int = 0
+    generation: int = _JUST_CREATED
     base: int = 0
     crashed: bool = False
     # What the disk still has as `generation`, `base` and `peer_outdated`, while a change of them is being written.
@@ -38,7 +45,9 @@ class Side(NamedTuple):
 
     @property
     def copy(self) -> Copy | None:
-        return Copy(self.primary, self.disk, self.link, self.peer_disk, self.frozen, self.mounted) if self.up else None
+        uuids = (self.generation, self.base) if self.link is not Link.CONNECTED and self.disk is not Disk.NONE else ()
+        state = (self.primary, self.disk, self.link, self.peer_disk, self.frozen, self.mounted, self.paused)
+        return Copy(*state, *uuids) if self.up else None
 
     def with_disk(self, disk: Disk) -> Side:
         return self._replace(disk=disk, stored=min(disk, Disk.CONSISTENT))
@@ -47,8 +56,12 @@ class Side(NamedTuple):
         old = before.unwritten or (before.generation, before.base, before.peer_outdated)
         return self._replace(unwritten=old if old != (self.generation, self.base, self.peer_outdated) else None)
 
+    @property
+    def is_writing(self) -> bool:
+        return self.unwritten is not None and self.disk is not Disk.NONE
+
     def written(self) -> Side:
-        return self._replace(unwritten=None) if self.unwritten else self
+        return self._replace(unwritten=None) if self.is_writing else self
 
     def interrupted(self) -> Side:
         generation, base, peer_outdated = self.unwritten or (self.generation, self.base, self.peer_outdated)
@@ -59,6 +72,7 @@ class Side(NamedTuple):
         return self._replace(peer_disk=peer_disk, peer_outdated=known)
 
 
+@interned
 class Pair(NamedTuple):
     a: Side = Side()
     b: Side = Side()
@@ -104,7 +118,13 @@ def perform(pair: Pair, action: Action, *, fencing: bool = True) -> Pair | None:
         return acknowledge(Pair(_rotated(a, b)._replace(frozen=False), b, wire))
     if action is Action.STOP:
         return power_cut(pair)
-    return _change(pair, action, fencing=fencing) if a.up else None
+    if not a.up:
+        return None
+    if action in (Action.RESYNC, Action.END_RESYNC):
+        return Pair(a._replace(sealed=action is Action.RESYNC, paused=action is Action.END_RESYNC), b, wire)
+    if action is Action.RENEW:
+        return Pair(_renewed(a, b), b, wire) if a.link is Link.STANDALONE and a.disk is not Disk.NONE else None
+    return _change(pair, action, fencing=fencing)
 
 
 def _change(pair: Pair, action: Action, *, fencing: bool) -> Pair | None:
@@ -113,11 +133,13 @@ def _change(pair: Pair, action: Action, *, fencing: bool) -> Pair | None:
         case Action.DISCONNECT:
             new, wire = _disconnected(a, b, Link.STANDALONE, fencing=fencing), False
         case Action.CONNECT | Action.CONNECT_AS_STALE if a.link is Link.STANDALONE:
-            new = a._replace(link=Link.CONNECTING, discards=action is Action.CONNECT_AS_STALE)
+            new = a._replace(
+                link=Link.CONNECTING, discards=action is Action.CONNECT_AS_STALE, paused=True, sealed=False
+            )
         case Action.OUTDATE if a.disk > Disk.OUTDATED:
             new = a.with_disk(Disk.OUTDATED)
         case Action.INITIALIZE if wire and a.disk is b.disk is Disk.INCONSISTENT:
-            new, b = (s.with_disk(Disk.UP_TO_DATE).seeing(Disk.UP_TO_DATE)._replace(generation=1) for s in (a, b))
+            new, b = (s.with_disk(Disk.UP_TO_DATE).seeing(Disk.UP_TO_DATE)._replace(generation=2) for s in (a, b))
         case Action.PROMOTE if a.disk is Disk.UP_TO_DATE and not (a.link is Link.CONNECTED and b.primary):
             alone = a.link is not Link.CONNECTED or not wire
             if not (alone and fencing and a.peer_disk not in (Disk.INCONSISTENT, Disk.OUTDATED)):
@@ -143,7 +165,7 @@ def power_cut(pair: Pair) -> Pair:
 
 def disk_failure(pair: Pair) -> Pair:
     """Of side a. Its metadata stays as it is, and says nothing of it later."""
-    a, b, wire = pair.a.interrupted(), pair.b, pair.wire
+    a, b, wire = pair
     if wire:
         b = (_rotated(b, a) if a.primary or b.primary else b).seeing(Disk.NONE).writing(b)
     frozen = a.frozen or (a.primary and a.peer_disk is not Disk.UP_TO_DATE)
@@ -173,7 +195,7 @@ def serves_stale_data(pair: Pair) -> bool:
 def by_itself(pair: Pair, *, fencing: bool = True) -> Iterator[Pair]:
     """What the kernel of side a may do next."""
     a, b, wire = pair
-    if a.unwritten:
+    if a.is_writing:
         # One thread does both, so the metadata is written before the kernel's next change.
         yield Pair(a.written(), b, wire)
         return
@@ -181,7 +203,7 @@ def by_itself(pair: Pair, *, fencing: bool = True) -> Iterator[Pair]:
         yield Pair(_disconnected(a, b, Link.CONNECTING, fencing=fencing), b, wire)
     if a.link is b.link is Link.CONNECTING:
         yield _handshake(pair)
-    if wire and a.disk is Disk.INCONSISTENT and b.disk is Disk.UP_TO_DATE:
+    if wire and a.disk is Disk.INCONSISTENT and b.disk is Disk.UP_TO_DATE and not (a.paused or b.paused):
         equal = a._replace(complete=b.complete, generation=b.generation, base=0, crashed=False)
         yield Pair(equal.with_disk(Disk.UP_TO_DATE), b, wire)
     if wire and a.peer_disk is Disk.INCONSISTENT and b.disk is Disk.UP_TO_DATE is a.disk:
@@ -191,6 +213,8 @@ def by_itself(pair: Pair, *, fencing: bool = True) -> Iterator[Pair]:
 def _handshake(pair: Pair) -> Pair:
     a, b, _ = pair
     refused = Pair(a._replace(link=Link.STANDALONE), b._replace(link=Link.STANDALONE), False)
+    if a.sealed or b.sealed:
+        return refused
     if Disk.NONE in (a.disk, b.disk):
         # A primary without a disk connects only to the generation that it had.
         other_generation = a.generation != b.generation and any(s.primary and s.disk is Disk.NONE for s in (a, b))
@@ -245,8 +269,8 @@ def _connected(a: Side, b: Side) -> Pair:
     return Pair(join(a, b), join(b, a), True)
 
 
-def renumbered(pair: Pair) -> Pair:
-    """With the smallest numbers as UUIDs. Only their equality matters."""
+def renumbered(pair: Pair) -> tuple[Pair, tuple[tuple[int, int], ...]]:
+    """With the smallest numbers as UUIDs, since only their equality matters; and the new number of each UUID."""
     numbers = {0: 0}
 
     def number(uuid: int) -> int:
@@ -257,4 +281,4 @@ def renumbered(pair: Pair) -> Pair:
         side = side._replace(generation=number(side.generation), base=number(side.base))
         return side._replace(unwritten=(number(old[0]), number(old[1]), old[2])) if old else side
 
-    return Pair(of_side(pair.a), of_side(pair.b), pair.wire)
+    return Pair(of_side(pair.a), of_side(pair.b), pair.wire), tuple(numbers.items())

@@ -1,5 +1,7 @@
 """The protocol under every order of steps and faults; and that the checker notices a rule that is missing."""
 
+import dataclasses
+
 import pytest
 from msgspec.structs import replace
 
@@ -9,10 +11,47 @@ from node.volumes.replicated.protocol import Action, Disk, Link, Step
 from tests.property.node.replication.checker import Checker
 from tests.seeds import tiered
 
+LOSS = r"^(stale data is served|an acknowledged write is lost)"
+
 
 @pytest.mark.parametrize("min_copies", tiered([1, 2]))
-def test_no_acknowledged_write_is_lost_and_the_volume_recovers(min_copies):
-    assert Checker(min_copies=min_copies).run(faults=2) > 10_000
+@pytest.mark.parametrize(("faults", "restore"), [(2, False), (1, True)])
+def test_no_acknowledged_write_is_lost_and_the_volume_recovers(min_copies, faults, restore):
+    assert Checker(min_copies=min_copies).run(faults, restore=restore) > 10_000
+
+
+def forgets_a_failed_disk(record, node, copy, facts):
+    step = protocol.decide(record, node, copy, facts)
+    return Step(action=Action.STOP) if step and step.record and step.record.failed else step
+
+
+def keeps_its_generation(record, node, copy, facts):
+    step = protocol.decide(record, node, copy, facts)
+    is_renewal = step == Step(action=Action.RENEW)
+    return protocol.decide(replace(record, generations=()), node, copy, facts) if is_renewal else step
+
+
+def trusts_a_restored_record(record, node, copy, facts):
+    return protocol.decide(record, node, copy, dataclasses.replace(facts, unconfirmed=False))
+
+
+@pytest.mark.parametrize(
+    ("careless", "order", "restore"),
+    [
+        (forgets_a_failed_disk, ["disk", "power"], False),
+        (keeps_its_generation, ["power", "connection", "disk"], False),
+        (trusts_a_restored_record, ["connection", "move"], True),
+    ],
+)
+def test_a_window_is_open_without_its_rule_and_closed_with_it(careless, order, restore):
+    with pytest.raises(AssertionError, match=LOSS):
+        Checker(decide=careless, order=order, recovery=False).run(len(order), restore=restore)
+    assert Checker(order=order).run(len(order), restore=restore) > 1000
+
+
+def test_a_failed_disk_that_leaves_no_trace_cannot_be_told_from_a_power_cut():
+    with pytest.raises(AssertionError, match=LOSS):
+        Checker(order=["disk", "power", "power"], untraceable=True, recovery=False).run(faults=3)
 
 
 def thaws_without_the_record(record, node, copy, facts):
@@ -35,11 +74,11 @@ def trusts_a_restarted_disk(record, node, copy, facts):
 @pytest.mark.parametrize("decide", [thaws_without_the_record, takes_over_while_connected, trusts_a_restarted_disk])
 @pytest.mark.slow
 def test_the_checker_finds_the_loss_in_a_careless_protocol(decide):
-    with pytest.raises(AssertionError, match=r"^(stale data is served|an acknowledged write is lost)"):
+    with pytest.raises(AssertionError, match=LOSS):
         Checker(decide=decide).run(faults=3)
 
 
 @pytest.mark.slow
 def test_the_checker_finds_the_loss_without_fencing():
-    with pytest.raises(AssertionError, match=r"^(stale data is served|an acknowledged write is lost)"):
+    with pytest.raises(AssertionError, match=LOSS):
         Checker(fencing=False).run(faults=1)

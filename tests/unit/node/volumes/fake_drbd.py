@@ -20,7 +20,8 @@ _DISKS = {
     Disk.UP_TO_DATE: "UpToDate",
 }  # fmt: skip
 _LINKS = {Link.STANDALONE: "StandAlone", Link.CONNECTING: "WFConnection", Link.CONNECTED: "Connected"}
-_ACTIONS = {"outdate": Action.OUTDATE, "new-current-uuid": Action.INITIALIZE, "attach": Action.START}
+_ACTIONS = {"outdate": Action.OUTDATE, "attach": Action.START}
+SECRET = "the secret"
 _HELPER = "/sys/module/drbd/parameters/usermode_helper"
 GIB = 1 << 30
 
@@ -86,7 +87,7 @@ class FakeMachine:
             return None
         return other if other and minor in other.devices and other.devices[minor].peer == self.name else None
 
-    def _change(self, minor: int, change) -> bool:
+    def change(self, minor: int, change) -> bool:
         device, other = self.devices[minor], self._partner(minor)
         after = change(Pair(self.side(minor), other.side(minor), device.wire) if other else Pair(self.side(minor)))
         if after is None:
@@ -102,7 +103,7 @@ class FakeMachine:
         for minor, device in self.devices.items():
             if self.slow and device.wire:
                 continue
-            self._change(minor, lambda pair: kernel.acknowledge(next(kernel.by_itself(pair), pair)))
+            self.change(minor, lambda pair: kernel.acknowledge(next(kernel.by_itself(pair), pair)))
             side = self.side(minor)
             serves = side.mounted and not side.frozen and side.disk is not Disk.NONE
             assert side.complete or not serves, "stale data is used"
@@ -113,14 +114,14 @@ class FakeMachine:
 
     def power_cut(self) -> None:
         for minor in self.devices:
-            self._change(minor, kernel.power_cut)
+            self.change(minor, kernel.power_cut)
         self.devices, self.loaded = {}, False
         self.files.pop(_HELPER, None)
 
     def fail_disk(self) -> None:
         self.disk_fails = True
         for minor in self.devices:
-            self._change(minor, kernel.disk_failure)
+            self.change(minor, kernel.disk_failure)
 
     def delete_files(self) -> None:
         self.files, self.sizes = {_HELPER: self.files[_HELPER]}, {}
@@ -167,7 +168,8 @@ class FakeMachine:
         return (
             f"{minor:2}: cs:{'VerifyS' if device.verifying else _LINKS[side.link]} "
             f"ro:{'Primary' if side.primary else 'Secondary'}/Unknown "
-            f"ds:{_DISKS[side.disk]}/{peer_disk or _DISKS[side.peer_disk]} C {'s' if side.frozen else 'r'}-----\n"
+            f"ds:{_DISKS[side.disk]}/{peer_disk or _DISKS[side.peer_disk]} C "
+            f"{'s' if side.frozen else 'r'}--{'u' if side.paused else '-'}--\n"
             f"    ns:0 nr:0 dw:0 dr:0 al:0 bm:0 lo:0 pe:0 ua:0 ap:{device.hangs:d} ep:1 wo:f oos:{device.differing}\n"
         )
 
@@ -272,7 +274,7 @@ class FakeMachine:
         return all(side is None or side.stored is Disk.INCONSISTENT for side in sides)
 
     def _act(self, minor: int, action: Action) -> str | None:
-        return "" if self._change(minor, lambda pair: kernel.perform(pair, action)) else None
+        return "" if self.change(minor, lambda pair: kernel.perform(pair, action)) else None
 
     def _drbdsetup(self, verb: str, subject: str, *words: str) -> str | None:
         if verb == "new-minor":
@@ -282,7 +284,7 @@ class FakeMachine:
         if subject == "all":
             return "\n".join(self._drbdsetup("show", device.name) or "" for device in self.devices.values())
         by_name = {device.name: minor for minor, device in self.devices.items()}
-        minor = int(subject.rpartition(":")[2]) - 22300 if verb == "disconnect" else by_name.get(subject)
+        minor = int(subject.rpartition(":")[2]) - 22300 if subject.startswith("10.") else by_name.get(subject)
         minor = int(subject) if subject.isdecimal() else minor
         if minor is None or minor not in self.devices:
             return None
@@ -291,7 +293,19 @@ class FakeMachine:
             hosts = (("this", self.name), ("remote", device.peer)) * (self.side(minor).link is not Link.STANDALONE)
             ends = (f"_{end}_host {{\n address ipv4 10.0.0.{name[1:]}:{22300 + minor};\n}}" for end, name in hosts)
             return f'resource {subject} {{\n{"".join(ends)} device minor {minor};\n disk "/dev/loop{minor}";\n}}'
-        return self._change_device(minor, verb, words)
+        side = self.side(minor)
+        if verb == "get-gi":
+            return f"{side.generation << 1 | side.primary:016X}:{side.base << 1:016X}:{0:016X}:{0:016X}:1:1:0:0:0:0:0\n"
+        if verb in ("pause-sync", "resume-sync"):
+            self.sides[device.folder] = side._replace(paused=verb == "pause-sync")
+            return "" if self.side(minor) != side else None
+        if verb == "net-options":
+            self.sides[device.folder] = side._replace(sealed=words[-1] != f"--shared-secret={SECRET}")
+        output = self._change_device(minor, verb, words)
+        if verb == "connect":
+            # The model's action includes the pause, which is a command of its own here.
+            self.sides[device.folder] = self.side(minor)._replace(paused=side.paused)
+        return output
 
     def _change_device(self, minor: int, verb: str, words: tuple[str, ...]) -> str | None:
         device, action = self.devices[minor], _ACTIONS.get(verb)
@@ -305,6 +319,8 @@ class FakeMachine:
                 action = Action.CONNECT_AS_STALE if "--discard-my-data" in words else Action.CONNECT
             case "disconnect":
                 action = Action.DISCONNECT
+            case "new-current-uuid":
+                action = Action.INITIALIZE if words else Action.RENEW
             case "primary":
                 action = Action.PROMOTE_ALONE if words else Action.PROMOTE
             case "secondary" if self.side(minor).up:
@@ -312,13 +328,13 @@ class FakeMachine:
             case "resume-io":
                 action = Action.THAW
             case "detach":
-                self._change(minor, kernel.disk_failure)
+                self.change(minor, kernel.disk_failure)
             case "resize":
                 path = f"{device.folder}/data"
                 device.size = min(self.sizes[path], self.machines[device.peer].sizes[path])
             case "verify":
                 device.verifying = 10
             case "down":
-                self._change(minor, kernel.power_cut)
+                self.change(minor, kernel.power_cut)
                 del self.devices[minor]
         return self._act(minor, action) if action is not None else ""

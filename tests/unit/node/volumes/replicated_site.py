@@ -21,7 +21,7 @@ from node.volumes.replicated.drbd import Endpoints
 from node.volumes.replicated.replica import NodeParts
 from node.volumes.replicated.replicator import Replicator
 from tests.unit.master.cluster import NAMESPACE, World, deployment, node
-from tests.unit.node.volumes.fake_drbd import FakeMachine
+from tests.unit.node.volumes.fake_drbd import SECRET, FakeMachine
 
 CLAIM = Ref("PersistentVolumeClaim", "data-db-0", NAMESPACE)
 
@@ -31,7 +31,7 @@ class Around:
         self._site, self._name = site, name
 
     async def endpoints(self, record):
-        return Endpoints(self._name, record.other(self._name), "the secret")
+        return Endpoints(self._name, record.other(self._name), SECRET)
 
     async def in_use(self, _record):
         return any(pod["spec"].get("nodeName") == self._name for pod in self._site.client.all(resources.PODS))
@@ -120,6 +120,14 @@ class Site(World):
         record = replace(record, epoch=self.record.epoch + 1)
         patch = {"metadata": {"annotations": {replication.RECORD: encode(record)}}}
         await self.client.patch(PERSISTENT_VOLUMES, self.client.all(PERSISTENT_VOLUMES)[0]["metadata"]["name"], patch)
+
+    def snapshot(self):
+        return self.client.all(PERSISTENT_VOLUMES)[0]
+
+    def restore(self, snapshot):
+        """Put a volume back, in a new epoch of the store."""
+        self.client.revision += 10**9
+        self.client.put(PERSISTENT_VOLUMES, snapshot)
 
     async def promote(self, name):
         await self.store(promoted(self.record, CLAIM, name, self.machines.keys() - self.agents.down))

@@ -191,7 +191,7 @@ def _terms(record: replication.Replication, node: str) -> object:
     # One that is retired has no say in which copy counts.
     said = [(name, record.copies.get(name), record.faults.get(name)) for name in holders]
     state = (record.standing, record.waiting, record.move, record.blank, record.grown, record.verified, record.differed)
-    roles = set(holders) if node in holders else (said, record.catching_up, *state)
+    roles = set(holders) if node in holders else (said, record.catching_up, record.generations, record.failed, *state)
     return fixed, record.hindrance, roles, set(record.retired) - {node}
 
 

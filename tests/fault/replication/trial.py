@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
+from cli.data.volumes.promotion import promoted
 from kybern.api.errors import StatusError
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.apps import STATEFUL_SETS
@@ -19,6 +20,7 @@ from kybern.api.records import replication
 from kybern.api.records.replication import Replication, Standing
 from kybern.api.types import decode
 from kybern.client.interface import Client
+from kybern.findings import Ref
 from lab.cluster import faults
 from lab.cluster.state import Lab
 from lab.host import packet_filter
@@ -351,6 +353,15 @@ class Trial:
 
         await self._until(commits, f"the workload commits on {name}")
 
+    async def _follow_advice(self, record: Replication) -> None:
+        """Promote the copy that the finding names. A failed disk and a restart of both copies may leave that open."""
+        say(f"the record is disputed, and {record.disputed} is promoted")
+        volume = decode((await self._admin.list(PERSISTENT_VOLUMES)).items[0], StorageObject)
+        if replication.of_volume(volume) == record:
+            chosen = promoted(record, Ref("PersistentVolume", volume.name), record.disputed, self._nodes)
+            await self._admin.patch(PERSISTENT_VOLUMES, volume.name, replication.patch_for(volume, chosen))
+            self.counts["promotions"] += 1
+
     async def _check(self) -> Replication:
         """Once the volume is whole and takes commits again."""
         await asyncio.gather(*self._booting.values())
@@ -359,6 +370,8 @@ class Trial:
         async def settled() -> Replication | None:
             assert not (both := rivals(self.history.commits)), f"two servers have acknowledged commits: {both}"
             record, last = await self.record(), self.history.commits[-1:]
+            if record and record.disputed and record.failed:
+                await self._follow_advice(record)
             if not (record and record.whole and not record.move and not record.faults and last):
                 return None
             if last[0].sent < max(since, time.monotonic() - 10) or last[0].server[0] != record.primary:

@@ -586,7 +586,7 @@ VOLUME_RESTORABLE = _reason("VolumeRestorable")
 VOLUME_NOT_CREATED = _reason("VolumeNotCreated", BLOCKS_MOUNT)
 VOLUME_DEGRADED = _reason("VolumeDegraded", LACKS_COPY)
 VOLUME_UNAVAILABLE = _reason("VolumeUnavailable", LACKS_COPY, BLOCKS_MOUNT)
-# Its record is older than its copies, after a restore of the store.
+# Its record cannot tell which copy is the newest, after a restore of the store or a failed disk and two restarts.
 VOLUME_DISPUTED = _reason("VolumeDisputed", LACKS_COPY)
 # Its pods ask for a failover, but could not move to the other copy.
 VOLUME_CANNOT_FAIL_OVER = _reason("VolumeCannotFailOver")

@@ -307,10 +307,10 @@ class Replica:
         await self._remember(volume, record)
         self._faults.judge(record, self._copy, unconfirmed=self._is_unconfirmed)
         step = protocol.decide(record, name, self._copy, await self._facts(volume, record)) or self._repair(record)
-        if (memory := self._memory) and self._copy and lineage.has_other_partner(memory, record, name):
+        if (latest := self._memory) and self._copy and lineage.has_other_partner(latest, record, name):
             # The record is from before a third node got a copy. That node may have taken over, and cannot be asked.
             if self._copy.link is Link.STANDALONE and self._is_unconfirmed:
-                return lambda: self._dispute(volume, record, memory.partner)
+                return lambda: self._dispute(volume, record, latest.partner)
             step = step if self._copy.link is Link.STANDALONE else Step(action=Action.DISCONNECT)
         # A node that was retired and chosen again while it was cut off starts over like any new peer.
         is_new = name == record.peer and record.standing is Standing.STALE and name not in record.copies
@@ -379,8 +379,8 @@ class Replica:
         if status is not None and self._work is None and (now := self._node.clock.monotonic()) >= self._inspect_at:
             self._inspect_at = now + _INSPECTION_INTERVAL
             await self._inspect(record, status.copy)
-        copy = status and protocol.believed(record, await self._with_generations(status.copy))
-        self._copy = copy and dataclasses.replace(copy, mounted=self._mounted)
+        copy = protocol.believed(record, await self._with_generations(status.copy)) if status is not None else None
+        self._copy = dataclasses.replace(copy, mounted=self._mounted) if copy is not None else None
         if status is not None and status.copy.disk is Disk.UP_TO_DATE:
             self._restarts.reset()
         return status

@@ -88,7 +88,7 @@ def _unused_uuid(*sides: Side) -> int:
 
 
 def _renewed(side: Side, other: Side) -> Side:
-    """As `drbd_uuid_new_current` does."""
+    """With a new current UUID, while the bitmap takes the old one."""
     return side._replace(generation=_unused_uuid(side, other), base=side.generation)
 
 
@@ -244,7 +244,7 @@ def _handshake(pair: Pair) -> Pair:
 
 
 def _source(a: Side, b: Side) -> str:
-    """As `drbd_uuid_compare` and `drbd_sync_handshake` choose."""
+    """As the handshake in drbd_receiver.c chooses."""
     if Disk.INCONSISTENT in (a.disk, b.disk):
         return "b" if a.disk is Disk.INCONSISTENT else "a"
     if a.generation != b.generation:

@@ -142,6 +142,9 @@ def _change(pair: Pair, action: Action, *, fencing: bool) -> Pair | None:
             new, b = (s.with_disk(Disk.UP_TO_DATE).seeing(Disk.UP_TO_DATE)._replace(generation=2) for s in (a, b))
         case Action.PROMOTE if a.disk is Disk.UP_TO_DATE and not (a.link is Link.CONNECTED and b.primary):
             alone = a.link is not Link.CONNECTED or not wire
+            if not alone and b.disk is Disk.UP_TO_DATE:
+                # The peer must agree. The thread that answers has handled the end of a resynchronization before.
+                b = (_ended(b) if b.peer_disk is Disk.INCONSISTENT else b).written()
             if not (alone and fencing and a.peer_disk not in (Disk.INCONSISTENT, Disk.OUTDATED)):
                 new = (_rotated(a, b) if alone or a.peer_disk is Disk.NONE else a)._replace(
                     primary=True, discards=False
@@ -207,7 +210,12 @@ def by_itself(pair: Pair, *, fencing: bool = True) -> Iterator[Pair]:
         equal = a._replace(complete=b.complete, generation=b.generation, base=0, crashed=False)
         yield Pair(equal.with_disk(Disk.UP_TO_DATE), b, wire)
     if wire and a.peer_disk is Disk.INCONSISTENT and b.disk is Disk.UP_TO_DATE is a.disk:
-        yield Pair(a.seeing(Disk.UP_TO_DATE)._replace(base=0, crashed=False).writing(a), b, wire)
+        yield Pair(_ended(a), b, wire)
+
+
+def _ended(source: Side) -> Side:
+    """After the source has learnt that its resynchronization has ended."""
+    return source.seeing(Disk.UP_TO_DATE)._replace(base=0, crashed=False).writing(source)
 
 
 def _handshake(pair: Pair) -> Pair:

@@ -271,7 +271,10 @@ def _go_on_alone(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
     if facts.unconfirmed or not _may_write_alone(record):
         # Frozen writes cannot be sent to a peer that has to catch up: they keep it from doing so.
         waits = copy.frozen and facts.needed and not record.waiting
-        return Action.STOP if copy.primary and not record.whole and not waits else None
+        if not copy.primary or record.whole or waits:
+            return None
+        # While it can reach its peer, its disk could fail unrecorded just before the stop.
+        return Action.STOP if copy.link is Link.STANDALONE else Action.DISCONNECT
     if record.standing is not Standing.STALE:
         return None
     if copy.frozen:

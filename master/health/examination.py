@@ -92,7 +92,7 @@ def examine(world: ClusterState, subject: Subject) -> Result:
         return Result(tuple(not_provided(world, subject.resource, subject.namespace, subject.name)))
     is_pod = subject.resource == PODS
     found = world.get(subject.resource, Pod if is_pod else AnyObject, subject.name, subject.namespace)
-    if found is None:
+    if found is None or (not found.deleting and _is_dissolving(world, subject.namespace)):
         return Result()
     where = workload_of(world, found)
     if subject.only_events:
@@ -145,6 +145,12 @@ def examine(world: ClusterState, subject: Subject) -> Result:
     return Result(tuple(own), where, tuple(foreign), subject.ref if is_pod else None, ports, doubts, downed_by)
 
 
+def _is_dissolving(world: ClusterState, namespace: str) -> bool:
+    """Whether a namespace is being deleted. Its objects go in any order, and only a deletion that hangs is a fault."""
+    above = world.get(resources.NAMESPACES, AnyObject, namespace) if namespace else None
+    return above is not None and above.deleting
+
+
 def _keeps_failing(job: AnyObject) -> bool:
     return keeps_failing(int(job.found.get("failed") or 0), int(job.found.get("succeeded") or 0))
 
@@ -193,9 +199,6 @@ def _standstill(
     excuses = reasons.INTENDED - ({reasons.SCHEDULING_GATED} if is_gated else set())
     is_stuck = verdict.state is State.WAITING or ((is_short or is_gated) and verdict.state is State.BROKEN)
     if not is_stuck or not subject.suspect.is_overdue(world.now) or any(f.reason in excuses for f in told):
-        return
-    # The deletion of a namespace begins with its pods, and has a finding of its own if it is stuck.
-    if is_short and (above := world.get(resources.NAMESPACES, AnyObject, subject.namespace)) and above.deleting:
         return
     links = (link.object for link in verdict.chain if link.object.kind == "Pod")
     pods = [pod for about in links if (pod := world.get(PODS, Pod, about.name, about.namespace)) is not None]

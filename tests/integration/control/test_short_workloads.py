@@ -286,7 +286,7 @@ async def test_a_job_whose_pods_are_rejected_is_named_before_it_gives_up():
 
 
 @virtual
-async def test_the_workloads_of_a_namespace_that_is_being_deleted_are_not_overdue():
+async def test_the_workloads_and_sites_of_a_namespace_that_is_being_deleted_have_no_finding():
     async with checked() as cluster:
         await cluster.client.create(resources.NAMESPACES, {"metadata": {"name": "old"}})
         await asyncio.sleep(2)
@@ -295,6 +295,8 @@ async def test_the_workloads_of_a_namespace_that_is_being_deleted_are_not_overdu
             document["metadata"]["namespace"] = "old"
             document["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 200 * (name == "slow")
             await cluster.client.create(resources.DEPLOYMENTS, document, "old")
+        site = {"defaultBackend": {"service": {"name": "gone", "port": {"number": 80}}}}
+        await cluster.client.create(resources.INGRESSES, {"metadata": {"name": "quick"}, "spec": site}, "old")
         await asyncio.sleep(10)
         cluster.world.agents.stop = 200
         await cluster.client.delete(resources.NAMESPACES, "old")

@@ -111,7 +111,9 @@ def _packet_loss(kind: Reach, blamed: str, others: Sequence[str], to_open: Next)
     pods = f"the pods of node {blamed} and those of {several(others)}"
     if kind is Reach.LATE:
         cause = f"Packets between {pods} take over {packets.LATE} s there and back, so requests time out."
-        step = Next("On these nodes, look for an overloaded link, or a wireguard-go that lacks CPU time", "top")
+        step = Next(
+            "On these nodes, look for an overloaded link, or a wireguard-go that lacks CPU time", "sudo top -b -n 1"
+        )
         return Finding(reasons.POD_NETWORK_BROKEN, cause, step, Ref("Node", blamed))
     if kind is Reach.SMALL:
         cause = f"Large packets get lost between {pods}, so connections hang: the network's MTU is below the hosts'."

@@ -7,12 +7,14 @@ returns the machine has to know when that copy is no longer needed.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Collection, Iterator
 
 from cli.cluster.fleet.connection.shell import HostError, Shell
 from cli.cluster.fleet.planning.inventory import Inventory
 from cli.cluster.fleet.removal.volumes import Storage, read_storage
 from cli.shared.reporting import Report
+from cli.shared.waiting import until
 from kybern.api.helpers.volume_binding import claim_key
 from kybern.api.records import replication
 from kybern.api.records.replication import Replication
@@ -58,24 +60,27 @@ async def wait_for(
     node: str, claims: Collection[str], master: Shell | None, inventory: Inventory, report: Report
 ) -> None:
     """Wait until the claims have two current copies without the node, or none of them is on its way there."""
-    clock, waiting = asyncio.get_running_loop(), sorted(claims)
-    deadline = clock.time() + _START_TIMEOUT
-    if waiting:
-        report(f"Waiting for the new copies of {', '.join(waiting)}. They are also made if you press Ctrl-C.")
-    while waiting and master is not None and clock.time() < deadline:
-        await asyncio.sleep(_POLL_INTERVAL)
-        try:
+    if not claims or master is None:
+        return
+    waiting = sorted(claims)
+    report(f"Waiting for the new copies of {', '.join(waiting)}. They are also made if you press Ctrl-C.")
+    now = asyncio.get_running_loop().time
+    deadline = now() + _START_TIMEOUT
+
+    async def is_over() -> bool:
+        nonlocal waiting, deadline
+        # The masters may be electing a leader, since one of them has just left.
+        with contextlib.suppress(HostError):
             records = dict(_records(await read_storage(master, inventory)))
-        except HostError:
-            # The masters may be electing a leader, since one of them has just left.
-            continue
-        waiting = [claim for claim in waiting if claim in records and not _is_replaced(records[claim], node)]
-        if any(_is_catching_up(records[claim]) for claim in waiting):
-            deadline = clock.time() + _START_TIMEOUT
+            waiting = [claim for claim in waiting if claim in records and not _is_replaced(records[claim], node)]
+            if any(_is_catching_up(records[claim]) for claim in waiting):
+                deadline = now() + _START_TIMEOUT
+        return not waiting or now() >= deadline
+
+    await until(is_over, every=_POLL_INTERVAL)
     if waiting:
-        report(
-            f"No second copy of {', '.join(waiting)} is being made. Keep the disk of {node}, and see `kybern status`."
-        )
+        advice = f"Keep the disk of {node}, and see `kybern status`"
+        report(f"No second copy of {', '.join(waiting)} is being made. {advice}.")
 
 
 def _is_replaced(record: Replication, node: str) -> bool:

@@ -5,7 +5,7 @@
 #   sudo deploy/install.sh [--node] [--runtime RUNTIME] [--dry-run] [SOURCE]
 #   sudo deploy/install.sh --repair [--dry-run]
 #
-#   --node     also what a node needs (a container runtime, iptables, nftables, conntrack, haproxy, wireguard-tools, drbd-utils, dmsetup)
+#   --node     also what a node needs (a container runtime, iptables, nftables, conntrack, haproxy, wireguard-tools, and the tools of replicated volumes)
 #   --runtime  what runs its containers: docker (the default), containerd, or cri for another one that you install
 #   --dry-run  show what would be done, and any problems
 #   --repair   only rebuild the environment if its Python has changed, and keep the installed version

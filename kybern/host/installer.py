@@ -58,7 +58,7 @@ _NODE_PROGRAMS = {
 }
 _DOCKER_CLIENT = ("docker-cli", "docker-buildx")
 # A node works without them, so they are asked for only where they can be installed.
-_OPTIONAL_PROGRAMS = {"drbdsetup": "drbd-utils", "dmsetup": "dmsetup"}
+_OPTIONAL_PROGRAMS = {"drbdsetup": "drbd-utils", "dmsetup": "dmsetup", "chattr": "e2fsprogs", "pgrep": "procps"}
 # Copied from kybern.config.validation, which needs more than the standard library.
 MAX_NODE_NAME_LENGTH = 52
 MAX_MASTER_NAME_LENGTH = 43

@@ -33,7 +33,9 @@ FINALIZER = "kybern.io/replicated-copies"
 FAILOVER = "kybern.io/volume-failover"
 # Nodes that have DRBD list this in `status.declaredFeatures`.
 FEATURE = "ReplicatedVolumes"
-INSTALL = "apt-get install drbd-utils dmsetup; on Ubuntu, if `modinfo drbd` fails, also linux-image-generic"
+INSTALL = (
+    "apt-get install drbd-utils dmsetup e2fsprogs procps; on Ubuntu, if `modinfo drbd` fails, also linux-image-generic"
+)
 # A volume's replication port is this number plus the minor number of its DRBD device.
 FIRST_PORT = 22300
 MAX_VOLUMES = 1000

@@ -46,8 +46,8 @@ class ThisHost(Host):
 
 
 def has_drbd() -> bool:
-    """Whether this machine has drbdsetup, dmsetup, and DRBD's module for its running kernel. Loads nothing."""
-    if not all(map(shutil.which, ("drbdsetup", "dmsetup"))):
+    """Whether this machine has the programs for copies, and DRBD's module for its running kernel. Loads nothing."""
+    if not all(map(shutil.which, ("drbdsetup", "dmsetup", "chattr", "pgrep"))):
         return False
     modules = Path("/lib/modules") / Path("/proc/sys/kernel/osrelease").read_text().strip()
     return Path("/proc/drbd").exists() or any(modules.glob("kernel/drivers/block/drbd/drbd.ko*"))

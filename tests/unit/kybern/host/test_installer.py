@@ -18,6 +18,7 @@ from kybern.host.installer import HostFacts, InstallPaths, missing_packages, pla
 READY = HostFacts(
     programs=frozenset(
         {"dockerd", "iptables-restore", "conntrack", "busybox", "ip", "nft", "haproxy", "wg", "drbdsetup", "dmsetup"}
+        | {"chattr", "pgrep"}
     )
 )
 
@@ -50,6 +51,8 @@ def test_a_node_gets_what_its_pods_need() -> None:
         "wireguard-tools",
         "drbd-utils",
         "dmsetup",
+        "e2fsprogs",
+        "procps",
         "apparmor",
     ]
     assert missing_packages(bare, node=True) == packages
@@ -232,7 +235,12 @@ def test_a_nodes_runtime_is_enabled_if_a_lab_left_it_disabled(runtime, node, dis
 @pytest.mark.parametrize(("lacking", "is_needed"), [("tini-static", False), ("dmsetup", False), ("conntrack", True)])
 def test_only_a_needed_package_fails_an_upgrade_without_a_mirror(lacking, is_needed, tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(installer, "_apt", lambda *_: "E: no route")
-    programs = {*installer._ENGINES["containerd"], *installer._NODE_PROGRAMS, "drbdsetup", "dmsetup", "tini-static"}
+    programs = {
+        *installer._ENGINES["containerd"],
+        *installer._NODE_PROGRAMS,
+        *installer._OPTIONAL_PROGRAMS,
+        "tini-static",
+    }
     host = installer.HostFacts(runtime="containerd", member=True, programs=frozenset(programs - {lacking}))
     step = installer.plan(host, installer.InstallPaths(tmp_path, tmp_path, tmp_path), tmp_path, node=True)[0]
     with pytest.raises(OSError, match="no route") if is_needed else contextlib.nullcontext():

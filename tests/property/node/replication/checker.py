@@ -311,8 +311,8 @@ def _restores(state: State) -> Events:
         return
     a, b = (_outdone(agent)._replace(unconfirmed=True) for agent in (a, b))
     for what, old in _old_records(record.term, a.term, b.term):
-        # After a takeover, the record stays Stale until the deposed primary has learnt of it.
-        if not (pair.b.primary and b.term < old.term and old.standing is not Standing.STALE):
+        # After a takeover, the record stays Stale until the deposed primary has stopped its device.
+        if not (pair.b.primary and old.term == record.term and old.standing is not Standing.STALE):
             yield what, (old, pair, a, b, True)
 
 

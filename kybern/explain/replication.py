@@ -176,7 +176,8 @@ def _choice(record: Replication, claim: Ref, ready: Container[str]) -> tuple[str
             why += f", and the copy on node {node} is older"
         else:
             why += f", and the copy on node {node} may lack the last writes"
-    needed = [record.primary] if record.standing is Standing.STALE else list(missing)
+    is_known = record.standing is Standing.STALE and record.faults.get(record.primary) != UNCONFIRMED
+    needed = [record.primary] if is_known else list(missing)
     if step := next(filter(None, (_lossless_step(record, node, ready) for node in needed)), None):
         return why, step
     text = f"Bring back node {' and node '.join(needed)}, with the disk. Only if that is gone for good"

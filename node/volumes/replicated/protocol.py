@@ -165,8 +165,10 @@ def confirms(record: Replication, node: str, copy: Copy | None, term: int, base:
     if copy is None or copy.disk < Disk.OUTDATED:
         return False
     if copy.link is Link.CONNECTED:
-        return copy.peer_disk is not Disk.NONE and record.standing is not Standing.STALE
-    return bool(copy.base) and (copy.primary or copy.base == base)
+        # Until the kernel has promoted this copy, the other may be the one that serves.
+        return copy.primary and copy.peer_disk is not Disk.NONE and record.standing is not Standing.STALE
+    # A request to connect may be a restored one, with generations that the peer no longer has.
+    return bool(copy.base) and (copy.primary or copy.base == base) and not record.waiting
 
 
 def must_freeze(copy: Copy) -> bool:
@@ -222,10 +224,15 @@ def _decide_for_peer(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
 
 def _record_doubt(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
     """The primary's rule that records that the peer may be ahead: after a restore, or a failure of its own disk."""
-    if record.standing is Standing.STALE:
-        return replace(record, standing=Standing.SYNCING) if facts.unconfirmed else None
+    if facts.unconfirmed and record.waiting and copy.primary and copy.base:
+        # The peer asks again, and this node is confirmed by then.
+        return record.settled(Standing.STALE)
     # A restart of the device would leave no trace of the failure. One that was never in use has failed to start.
     has_failed = copy.disk is Disk.NONE and (copy.primary or copy.paused)
+    if record.standing is Standing.STALE:
+        # Until the peer is heard of, it may be a deposed primary that still runs, which a connection would thaw.
+        is_heard_of = record.waiting or copy.link is not Link.STANDALONE
+        return replace(record, standing=Standing.SYNCING) if facts.unconfirmed and (is_heard_of or has_failed) else None
     return replace(record, failed=True, generations=()) if has_failed and not record.failed else None
 
 
@@ -254,11 +261,12 @@ def _fence(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
         return None
     if facts.unconfirmed or (record.whole and record.move is Move.TAKEOVER):
         return None
-    # After an interrupted resynchronization, `_accept` must see the peer's generation again.
+    if copy.link is Link.STANDALONE:
+        # So a copy that may have gone on alone connects only through `_accept`, which sees the peer's generation.
+        return record.settled(Standing.STALE)
     is_interrupted = copy.primary and not copy.paused
-    if record.standing is Standing.CURRENT or record.waiting or copy.frozen or is_interrupted or facts.overdue:
-        return record.settled(Standing.STALE) if copy.link is Link.STANDALONE else Action.DISCONNECT
-    return None
+    gives_up = record.standing is Standing.CURRENT or copy.frozen or is_interrupted or facts.overdue
+    return Action.DISCONNECT if gives_up else None
 
 
 def _may_write_alone(record: Replication) -> bool:
@@ -303,8 +311,6 @@ def _accept(record: Replication, copy: Copy, _: Facts) -> _Outcome:
 def _connect(record: Replication, copy: Copy, _: Facts) -> _Outcome:
     """The primary's rule that connects to the peer, and initializes two new copies."""
     if copy.link is Link.STANDALONE and record.standing is not Standing.STALE and not record.failed:
-        if copy.disk is Disk.UP_TO_DATE:
-            return Action.CONNECT
         # A restarted copy may be behind. Under `Current`, a meeting with a diskless peer would make it `believed`.
         # The write also makes one fail that is still on its way from before the restart.
         is_deposed = record.whole and record.move is Move.TAKEOVER

@@ -51,6 +51,8 @@ POLL_INTERVAL = 0.5
 _INSPECTION_INTERVAL = 10.0
 _API_TIMEOUT = 5.0
 _PROBE_TIMEOUT = 5.0
+# Seconds before a node connects again if its last attempt has ended at once. A primary's attempts change the record.
+_CONNECT_PAUSE = 5.0
 # Seconds that an agent's first step waits for a remount.
 _REMOUNT_TIMEOUT = 2.0
 _GONE = Fault("the files of its copy are deleted, or their disk is not mounted")
@@ -134,6 +136,7 @@ class Replica:
         self._at_rest = False
         self._restarts, self._start_at = Backoff(base=1.0, cap=60.0), -math.inf
         self._work_retries, self._work_at = Backoff(base=0.5, cap=10.0), -math.inf
+        self._connect_at = -math.inf
         self._changed = asyncio.Event()
 
     @property
@@ -255,6 +258,11 @@ class Replica:
                     await self._device.finish(self._device.demote(), self._kill)
             await self._stop()
 
+    async def lift_pause(self) -> None:
+        """Let resynchronizations run without an agent, which is safe because the kernel then cannot connect again."""
+        if (status := await self._device.status()) is not None and self._owns_device and status.copy.paused:
+            await self._device.resync()
+
     async def _sync(self) -> bool:
         """Plan and run one step of the control loop, or report faults. Return whether the next may follow at once."""
         name, self._at_rest = self._node.name, False
@@ -320,7 +328,8 @@ class Replica:
             step = Step(action=Action.STOP)
         if step is not None:
             return (lambda: self._take_step(volume, record, step)) if self._is_due(step.action) else None
-        self._faults.note(Source.STEP, None)
+        if self._is_due(Action.CONNECT):
+            self._faults.note(Source.STEP, None)
         if status is not None and self._is_due(Action.MOUNT):
             if (updated := self._upkeep.updated_record(record, name, status)) is not None:
                 return lambda: self._write_record(volume, updated)
@@ -383,6 +392,8 @@ class Replica:
         self._copy = dataclasses.replace(copy, mounted=self._mounted) if copy is not None else None
         if status is not None and status.copy.disk is Disk.UP_TO_DATE:
             self._restarts.reset()
+        if status is not None and status.copy.link is not Link.STANDALONE:
+            self._connect_at = -math.inf
         return status
 
     async def _with_generations(self, copy: Copy) -> Copy:
@@ -435,6 +446,8 @@ class Replica:
         now = self._node.clock.monotonic()
         if action in (Action.MOUNT, Action.DEMOTE):
             return self._work is None and now >= self._work_at
+        if action is Action.CONNECT:
+            return now >= self._connect_at
         return action is not Action.START or now >= self._start_at
 
     def _is_expected(self, record: Replication) -> bool:
@@ -506,6 +519,7 @@ class Replica:
             case Action.STOP:
                 await self._stop()
             case Action.CONNECT | Action.CONNECT_AS_STALE:
+                self._connect_at = self._node.clock.monotonic() + _CONNECT_PAUSE
                 ends = await self._node.surroundings.endpoints(record)
                 await device.connect(ends, stale=action is Action.CONNECT_AS_STALE)
             case Action.END_RESYNC:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from kybern.api.helpers.volume_binding import StorageObject, claim_key
@@ -166,15 +167,26 @@ class Replicator:
 
     async def shut_down(self) -> None:
         """Stop all control loops and remove their devices, because the machine is shutting down."""
+        await self._close(Replica.shut_down, "is not stopped")
+
+    async def hand_over(self) -> None:
+        """Stop all control loops, and leave the devices running for the next agent.
+
+        That may be one of 0.6.0, after a rollback, which would never resume a paused resynchronization.
+        """
+        await self._close(Replica.lift_pause, "keeps its resynchronization paused")
+
+    async def _close(self, last_step: Callable[[Replica], Awaitable[None]], failure: str) -> None:
+        """Cancel each replica's control loop and take its last step. `failure` tells the log what an error means."""
         self._closing = True
 
-        async def stop(replica: Replica, task: asyncio.Task[None]) -> None:
-            """Cancel one replica's task and shut the replica down, logging a failure."""
+        async def close(replica: Replica, task: asyncio.Task[None]) -> None:
+            """Close one replica, and log a failure."""
             task.cancel()
             try:
                 async with asyncio.timeout(_SHUTDOWN_TIMEOUT):
-                    await replica.shut_down()
+                    await last_step(replica)
             except OSError as error:
-                log.warning("volume %s is not stopped: %s", replica.volume.name, str(error) or "it takes too long")
+                log.warning("volume %s %s: %s", replica.volume.name, failure, str(error) or "it takes too long")
 
-        await asyncio.gather(*(stop(*one) for one in self._replicas.values()))
+        await asyncio.gather(*(close(*one) for one in self._replicas.values()))

@@ -4,7 +4,8 @@
 
 An agent decides on what it has seen, and acts any time later. A write of the record may arrive after its agent has
 given up or died. The controller may ask for any move at any time; that counts as a fault, and so does a timeout.
-A restore of the store brings back any record of this or an earlier term. It is not counted among the faults.
+A restore of the store brings back any standing of this or an earlier term, with or without a request of the peer. It is
+not counted among the faults.
 The one case that no protocol can tell from a power cut (`_has_no_trace`) is left out, unless `--untraceable` is given.
 """
 
@@ -29,6 +30,8 @@ from tests.property.node.replication.kernel import Pair
 _MAX_RECOVERY_STEPS = 60
 # A restore goes back by up to this many terms: to one of the other node, or an earlier one of the same.
 _PAST_TERMS = 2
+# A UUID that neither copy has any more.
+_GONE = -1
 _OTHER = {"a": "b", "b": "a", "": ""}
 FAULTS = ("power", "agent", "connection", "disk", "timeout", "move")
 
@@ -118,7 +121,7 @@ _renumbered = functools.cache(kernel.renumbered)
 
 @functools.cache
 def _canonical_record(record, numbering: Numbering):
-    uuids = record and tuple(dict(numbering.uuids).get(uuid, -1) for uuid in record.generations)
+    uuids = record and tuple(dict(numbering.uuids).get(uuid, _GONE) for uuid in record.generations)
     return record and record._replace(generations=uuids, term=record.term - numbering.shift)
 
 
@@ -130,7 +133,10 @@ def _canonical_agent(agent: Agent, numbering: Numbering) -> Agent:
 
 
 class Checker:
-    """A violation raises AssertionError, with the way to it. `order` limits the first faults to these kinds."""
+    """A violation raises AssertionError, with the way to it.
+
+    `order` limits the first faults to these kinds. If "restore" is one of them, the restore comes only there.
+    """
 
     def __init__(
         self,
@@ -224,7 +230,7 @@ class Checker:
         yield _describe(a), self._goes_on(state)
         if record.primary == "a" and record.move:
             yield "the controller withdraws its move", _stored(state, record._replace(move=Move.NONE))
-        if not restored:
+        if not restored and "restore" not in self._order:
             yield from self._traceable(_restores(state))
 
     def _goes_on(self, state: State) -> State:
@@ -248,11 +254,16 @@ class Checker:
         given_up = a._replace(write=None, action=None, late=a.write or a.late)
         yield "power", "loses power", (record, _power_cut(pair), given_up, b, restored)
         yield "agent", "its agent dies, or gets no answer", (record, pair, given_up, b, restored)
+        if pair.a.paused:
+            lifted = self._perform(pair, Action.RESYNC)
+            yield "agent", "its agent is stopped, and lifts the pause", (record, lifted, given_up, b, restored)
         if pair.wire:
             yield "connection", "the connection breaks", (record, pair._replace(wire=False), a, b, restored)
         if pair.a.disk is not Disk.NONE:
             yield "disk", "its disk fails", (record, _disk_failure(pair), a, b, restored)
         yield "timeout", "times out", (record, pair, self._decision(record, pair.a, a, True), b, restored)
+        if not restored and "restore" in self._order:
+            yield from (("restore", what, after) for what, after in _restores(state))
         if record.primary != "a" or record.disputed:
             return
         if record.standing is Standing.CURRENT and not record.waiting:
@@ -312,19 +323,22 @@ def _restores(state: State) -> Events:
     a, b = (_outdone(agent)._replace(unconfirmed=True) for agent in (a, b))
     for what, old in _old_records(record.term, a.term, b.term):
         # After a takeover, the record stays Stale until the deposed primary has stopped its device.
-        if not (pair.b.primary and old.term == record.term and old.standing is not Standing.STALE):
+        if not (pair.b.primary and old.term == record.term and (old.waiting or old.standing is not Standing.STALE)):
             yield what, (old, pair, a, b, True)
 
 
 @functools.cache
 def _old_records(now: int, *seen: int) -> list[tuple[str, Record]]:
     """Only a primary that has `seen` its term writes another standing than the one with which a handover ends."""
-    return [
-        (f"the store is restored to term {term}, {standing}", Record("ab"[role], standing, blank=False, term=term))
+    records = [
+        Record("ab"[role], standing, blank=False, term=term)
         for term, role in ((term, (now - term) % 2) for term in range(now + 1))
         for standing in reversed(Standing)
         if standing is Standing.CURRENT or seen[role] >= term
     ]
+    # The peer's generation of that time has been replaced since.
+    records += [record._replace(waiting=True, generations=(_GONE, 0)) for record in records]
+    return [(f"the store is restored to term {r.term}, {r.standing}{', waiting' * r.waiting}", r) for r in records]
 
 
 @functools.cache
@@ -363,7 +377,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Search the protocol of replicated volumes for a lost write.")
     parser.add_argument("faults", type=int)
     parser.add_argument("--restore", action="store_true", help="also restore the store once")
-    parser.add_argument("--order", nargs="+", choices=FAULTS, default=(), help="the kinds of the first faults")
+    parser.add_argument("--order", nargs="+", choices=(*FAULTS, "restore"), default=(), help="the first faults")
     parser.add_argument("--min-copies", nargs="+", type=int, choices=(1, 2), default=(1, 2))
     parser.add_argument("--no-recovery", action="store_true", help="do not check that the volume recovers")
     parser.add_argument("--untraceable", action="store_true", help="include the window that remains")

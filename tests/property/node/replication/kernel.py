@@ -272,7 +272,8 @@ def _connected(a: Side, b: Side) -> Pair:
 
     def join(side: Side, other: Side) -> Side:
         side = _rotated(side, other) if other.disk is Disk.NONE and (side.primary or other.primary) else side
-        return side._replace(link=Link.CONNECTED, frozen=False).seeing(other.disk)
+        # "The discard_my_data flag is a single-shot modifier to the next connection attempt".
+        return side._replace(link=Link.CONNECTED, frozen=False, discards=False).seeing(other.disk)
 
     return Pair(join(a, b), join(b, a), True)
 
@@ -286,6 +287,9 @@ def renumbered(pair: Pair) -> tuple[Pair, tuple[tuple[int, int], ...]]:
 
     def of_side(side: Side) -> Side:
         old = side.unwritten
+        if side.link is Link.STANDALONE:
+            # These are options of a connection, and the next one brings its own.
+            side = side._replace(discards=False, sealed=False)
         side = side._replace(generation=number(side.generation), base=number(side.base))
         return side._replace(unwritten=(number(old[0]), number(old[1]), old[2])) if old else side
 

@@ -5,9 +5,9 @@ import dataclasses
 import pytest
 from msgspec.structs import replace
 
-from kybern.api.records.replication import Move, Standing
+from kybern.api.records.replication import Move, Policy, Replication, Standing
 from node.volumes.replicated import protocol
-from node.volumes.replicated.protocol import Action, Disk, Link, Step
+from node.volumes.replicated.protocol import Action, Copy, Disk, Link, Step
 from tests.property.node.replication.checker import Checker
 from tests.seeds import tiered
 
@@ -35,18 +35,53 @@ def trusts_a_restored_record(record, node, copy, facts):
     return protocol.decide(record, node, copy, dataclasses.replace(facts, unconfirmed=False))
 
 
+def connects_unasked(record, node, copy, facts):
+    step = protocol.decide(record, node, copy, facts)
+    unasked = record.standing is Standing.SYNCING and not record.waiting
+    return Step(action=Action.CONNECT) if unasked and step == Step(record.settled(Standing.STALE)) else step
+
+
+def trusts_a_restored_request(record, node, copy, facts):
+    is_ahead = copy and copy.primary and copy.base
+    return (trusts_a_restored_record if is_ahead else protocol.decide)(record, node, copy, facts)
+
+
+def connects_to_a_deposed_primary(record, node, copy, facts):
+    doubts = copy and facts.unconfirmed and node == record.primary and record.standing is Standing.STALE
+    return Step(replace(record, standing=Standing.SYNCING)) if doubts else protocol.decide(record, node, copy, facts)
+
+
+def forgets_a_failed_disk_after_a_restore(record, node, copy, facts):
+    forgets = copy and copy.disk is Disk.NONE and record.standing is Standing.STALE
+    return Step(action=Action.STOP) if forgets else protocol.decide(record, node, copy, facts)
+
+
 @pytest.mark.parametrize(
-    ("careless", "order", "restore"),
+    ("careless", "order", "restore", "min_copies"),
     [
-        (forgets_a_failed_disk, ["disk", "power"], False),
-        (keeps_its_generation, ["power", "connection", "disk"], False),
-        (trusts_a_restored_record, ["connection", "move"], True),
+        (forgets_a_failed_disk, ["disk", "power"], False, 1),
+        (keeps_its_generation, ["power", "connection", "disk"], False, 1),
+        (trusts_a_restored_record, ["connection", "move"], True, 1),
+        (connects_unasked, ["power", "connection", "restore", "disk"], True, 1),
+        (trusts_a_restored_request, ["power", "connection", "restore", "disk"], True, 1),
+        (connects_to_a_deposed_primary, ["move", "restore", "disk", "power"], True, 2),
+        (forgets_a_failed_disk_after_a_restore, ["disk", "power", "restore"], True, 1),
     ],
 )
-def test_a_window_is_open_without_its_rule_and_closed_with_it(careless, order, restore):
+def test_a_window_is_open_without_its_rule_and_closed_with_it(careless, order, restore, min_copies):
     with pytest.raises(AssertionError, match=LOSS):
-        Checker(decide=careless, order=order, recovery=False).run(len(order), restore=restore)
-    assert Checker(order=order).run(len(order), restore=restore) > 1000
+        Checker(min_copies=min_copies, decide=careless, order=order, recovery=False).run(len(order), restore=restore)
+    # Checking the recovery would double the time of the longest searches.
+    checker = Checker(min_copies=min_copies, order=order, recovery=len(order) < 4)
+    assert checker.run(len(order), restore=restore) > 1000
+
+
+def test_a_connection_confirms_no_record_while_the_other_copy_may_serve():
+    """After a handover and a restore, the record names the secondary, which must not go on alone."""
+    record = Replication("/", 1, "", Policy(), "a", "b", standing=Standing.CURRENT)
+    connected = Copy(disk=Disk.UP_TO_DATE, link=Link.CONNECTED, peer_disk=Disk.UP_TO_DATE)
+    assert not protocol.confirms(record, "a", connected, 0, 0)
+    assert protocol.confirms(record, "a", dataclasses.replace(connected, primary=True), 0, 0)
 
 
 def test_a_failed_disk_that_leaves_no_trace_cannot_be_told_from_a_power_cut():

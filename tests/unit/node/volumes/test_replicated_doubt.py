@@ -9,7 +9,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.records.replication import Standing
 from node.volumes.replicated.protocol import Disk, Link
 from tests.property.node.replication import kernel
-from tests.unit.node.volumes.replicated_site import Site
+from tests.unit.node.volumes.replicated_site import Around, Site
 from tests.virtual_time import virtual
 
 
@@ -112,6 +112,46 @@ async def test_the_kernels_connect_again_by_themselves_after_a_resync():
         assert not first.side(site.record.minor).frozen
 
 
+@virtual
+async def test_a_stopped_agent_leaves_no_pause_that_an_older_agent_would_never_lift():
+    async with Site(nodes=2).working() as site:
+        machines = await at_rest(site)
+        minor = site.record.minor
+        for machine in machines:
+            await site.replicators[machine.name].hand_over()
+        await asyncio.sleep(5)
+        assert [(m.side(minor).paused, m.side(minor).sealed) for m in machines] == [(False, True)] * 2
+        assert site.is_whole()
+        assert machines[0].devices[minor].wire
+        for machine in machines:
+            site.kill_agent(machine.name)
+            site.power_on(machine.name)
+        await asyncio.sleep(5)
+        assert [(m.side(minor).paused, m.side(minor).sealed) for m in machines] == [(True, False)] * 2
+
+
+@virtual
+async def test_a_primary_that_cannot_connect_says_why_and_does_not_flood_the_store(monkeypatch):
+    async def endpoints(around, record):
+        if around.name == first.name:
+            raise OSError("no address")
+        return await usual(around, record)
+
+    async with Site(nodes=2).working() as site:
+        first, second = await at_rest(site)
+        usual = Around.endpoints
+        monkeypatch.setattr(Around, "endpoints", endpoints)
+        site.power_off(second.name)
+        site.power_on(second.name)
+        await asyncio.sleep(30)
+        before = site.record.epoch
+        await asyncio.sleep(60)
+        assert site.record.faults[first.name].message == "no address"
+        assert site.record.epoch - before < 60
+        monkeypatch.undo()
+        await site.until(site.is_whole)
+
+
 @pytest.mark.parametrize("returns", [True, False])
 @virtual
 async def test_after_a_restore_a_peer_that_was_cut_off_does_not_take_over(returns):
@@ -164,6 +204,27 @@ async def test_after_a_restore_a_deposed_primary_waits_for_the_node_that_took_ov
         first.sides[site.record.folder] = first.sides[site.record.folder]._replace(complete=True)
         await site.promote(first.name)
         await site.until(lambda: not first.side(site.record.minor).frozen)
+
+
+@virtual
+async def test_after_a_restore_a_restarted_primary_waits_for_the_peer_that_the_record_calls_stale():
+    async with Site(nodes=2).working() as site:
+        first, second = await at_rest(site)
+        site.power_off(second.name)
+        await asyncio.sleep(20)
+        snapshot = site.snapshot()
+        site.power_on(second.name)
+        await site.until(site.is_whole)
+        await asyncio.sleep(5)
+        for name in site.machines:
+            site.power_off(name)
+        site.restore(snapshot)
+        site.power_on(first.name)
+        await asyncio.sleep(120)
+        assert (first.side(site.record.minor).link, first.mounted()) == (Link.STANDALONE, [])
+        assert site.findings()["VolumeUnavailable"].next.text.startswith(f"Bring back node {second.name}")
+        site.power_on(second.name)
+        await site.until(site.is_whole)
 
 
 @virtual

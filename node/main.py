@@ -398,7 +398,9 @@ class _Node:
                 await self.agent.shut_down(lambda: daemon.notify("WATCHDOG=1"))
             else:
                 restarting = await asyncio.to_thread(daemon.unit_is_restarting, _UNIT)
-                await asyncio.gather(self.agent.extend_lease(restarting=restarting), self.network.hand_over())
+                await asyncio.gather(
+                    self.agent.extend_lease(restarting=restarting), self.agent.hand_over(), self.network.hand_over()
+                )
             for part in parts:
                 part.cancel()
         if shutting_down:

@@ -454,6 +454,11 @@ class Agent:
         if self.claim.standing is Standing.HOLDS:
             await self._lease.extend(restarting=restarting)
 
+    async def hand_over(self) -> None:
+        """The agent stops while its pods keep running: leave their replicated volumes to the next agent."""
+        if self._replication is not None:
+            await self._replication.replicator.hand_over()
+
     async def shut_down(self, alive: Callable[[], None]) -> None:
         """The host goes down: end the pods in order; `alive` is called all the while."""
         self._closing = True

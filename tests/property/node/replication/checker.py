@@ -348,7 +348,8 @@ def _has_no_trace(record: Record, pair: Pair) -> bool:
     All that is stored is then the same as after a plain power cut of both machines, which must need no command.
     """
     for lacking, other in ((pair.a, pair.b), (pair.b, pair.a)):
-        knows = (lacking.primary and lacking.disk is Disk.NONE) or other.disk is Disk.UP_TO_DATE
+        # The other kernel knows by the generation that it is still writing.
+        knows = (lacking.primary and lacking.disk is Disk.NONE) or (other.disk is Disk.UP_TO_DATE and other.base)
         is_equal = lacking.interrupted().generation == other.interrupted().generation and not other.interrupted().base
         if lacking.crashed and not lacking.complete and is_equal and not (knows or record.failed or record.disputed):
             return True

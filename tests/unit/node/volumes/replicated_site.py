@@ -28,19 +28,19 @@ CLAIM = Ref("PersistentVolumeClaim", "data-db-0", NAMESPACE)
 
 class Around:
     def __init__(self, site, name):
-        self._site, self.name = site, name
+        self._site, self._name = site, name
 
     async def endpoints(self, record):
-        return Endpoints(self.name, record.other(self.name), SECRET)
+        return Endpoints(self._name, record.other(self._name), SECRET)
 
     async def in_use(self, _record):
-        return any(pod["spec"].get("nodeName") == self.name for pod in self._site.client.all(resources.PODS))
+        return any(pod["spec"].get("nodeName") == self._name for pod in self._site.client.all(resources.PODS))
 
     def is_needed(self, _volume):
         return True
 
     async def kill(self, _record):
-        self._site.machines[self.name].commands.append("kill")
+        self._site.machines[self._name].commands.append("kill")
 
 
 class Site(World):

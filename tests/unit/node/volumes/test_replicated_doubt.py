@@ -133,7 +133,7 @@ async def test_a_stopped_agent_leaves_no_pause_that_an_older_agent_would_never_l
 @virtual
 async def test_a_primary_that_cannot_connect_says_why_and_does_not_flood_the_store(monkeypatch):
     async def endpoints(around, record):
-        if around.name == first.name:
+        if around._name == first.name:
             raise OSError("no address")
         return await usual(around, record)
 

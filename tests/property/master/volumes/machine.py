@@ -62,14 +62,14 @@ class Machine(FakeMachine):
     def tick(self):
         self._timer = None
         for minor in self.devices:
-            self._change(minor, lambda pair: next(kernel.by_itself(pair), None))
+            self.change(minor, lambda pair: next(kernel.by_itself(pair), None))
 
     def wake(self):
         self._timer = self._timer or asyncio.get_running_loop().call_later(_KERNEL_DELAY, self.tick)
 
-    def _change(self, minor, change):
+    def change(self, minor, change):
         other, was_behind = self._partner(minor), self.side(minor).disk is Disk.INCONSISTENT
-        if not super()._change(minor, change):
+        if not super().change(minor, change):
             return False
         self.wake()
         if isinstance(other, Machine):
@@ -106,7 +106,12 @@ class Machine(FakeMachine):
 
     async def run(self, *words, check=True):
         await edges.system_call()
-        return await super().run(*words, check=check)
+        done = await super().run(*words, check=check)
+        if "resume-sync" in words:
+            # The resynchronization goes on in the kernel of either machine.
+            for machine in self.machines.values():
+                machine.wake()
+        return done
 
     def _program(self, program, *words):
         if (output := super()._program(program, *words)) is None:

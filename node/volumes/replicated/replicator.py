@@ -27,6 +27,8 @@ log = logging.getLogger(__name__)
 _MOUNT_TIMEOUT = 20.0
 _MOUNT_INTERVAL = 0.2
 _SHUTDOWN_TIMEOUT = 8.0
+# systemd gives a stopping agent 30 seconds.
+_HAND_OVER_TIMEOUT = 20.0
 _SWEEP_INTERVAL = 30.0
 
 
@@ -167,16 +169,16 @@ class Replicator:
 
     async def shut_down(self) -> None:
         """Stop all control loops and remove their devices, because the machine is shutting down."""
-        await self._close(Replica.shut_down, "is not stopped")
+        await self._close(Replica.shut_down, _SHUTDOWN_TIMEOUT, "is not stopped")
 
     async def hand_over(self) -> None:
         """Stop all control loops, and leave the devices running for the next agent.
 
         That may be one of 0.6.0, after a rollback, which would never resume a paused resynchronization.
         """
-        await self._close(Replica.lift_pause, "keeps its resynchronization paused")
+        await self._close(Replica.lift_pause, _HAND_OVER_TIMEOUT, "keeps its resynchronization paused")
 
-    async def _close(self, last_step: Callable[[Replica], Awaitable[None]], failure: str) -> None:
+    async def _close(self, last_step: Callable[[Replica], Awaitable[None]], seconds: float, failure: str) -> None:
         """Cancel each replica's control loop and take its last step. `failure` tells the log what an error means."""
         self._closing = True
 
@@ -184,7 +186,7 @@ class Replicator:
             """Close one replica, and log a failure."""
             task.cancel()
             try:
-                async with asyncio.timeout(_SHUTDOWN_TIMEOUT):
+                async with asyncio.timeout(seconds):
                     await last_step(replica)
             except OSError as error:
                 log.warning("volume %s %s: %s", replica.volume.name, failure, str(error) or "it takes too long")

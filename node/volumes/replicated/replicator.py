@@ -174,7 +174,7 @@ class Replicator:
     async def hand_over(self) -> None:
         """Stop all control loops, and leave the devices running for the next agent.
 
-        That may be one of 0.6.0, after a rollback, which would never resume a paused resynchronization.
+        Legacy (0.6.0): after a rollback, that agent would never resume a paused resynchronization.
         """
         await self._close(Replica.lift_pause, _HAND_OVER_TIMEOUT, "keeps its resynchronization paused")
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from kybern import command
 from kybern.formatting import argument
-from node.network.linux.input_rules import HOOKS, Outcome, Visit, iptables_outcome, nftables_outcomes
+from node.network.linux.input_rules import Outcome, Visit, iptables_outcome, is_firewall, nftables_outcomes
 
 # How the names of our own tables and chains begin.
 _OWN_TABLES = "kybern"
@@ -77,7 +77,7 @@ def read_rules(version: int) -> HostRules:
         programs.append(f"{family}tables-legacy")
     outputs = {name: command.run([f"{name}-save", "-t", "filter"]).stdout for name in programs if shutil.which(name)}
     saved = {name: _COUNTERS.sub("", text) for name, text in outputs.items()}
-    chains = (entry["chain"] for entry in _nft_list("chains") if entry.get("chain", {}).get("hook") in HOOKS)
+    chains = (entry["chain"] for entry in _nft_list("chains") if is_firewall(entry.get("chain", {})))
     # iptables cannot print a table in which nft has written something of its own.
     of_iptables = "INPUT" if ":INPUT" in saved.get(programs[0], "") else ""
     tables = {

@@ -75,8 +75,6 @@ class _Rule:
     chain: str = ""
 
 
-# Where a firewall sees a visitor's packet, whether it is for the host or for a pod.
-HOOKS = ("prerouting", "input")
 _Chains = Mapping[str, Sequence[_Rule]]
 _OPPOSITE = {Match.YES: Match.NO, Match.PORT: Match.NO, Match.NO: Match.YES}
 # The program behind a queue may accept the packet.
@@ -113,6 +111,11 @@ def iptables_outcome(saved: str, visit: Visit, ignored_prefix: str) -> Outcome:
     return _outcome(chains, "INPUT", policies.get("INPUT", "ACCEPT").lower())
 
 
+def is_firewall(chain: Mapping[str, Any]) -> bool:
+    """Whether a chain of nftables filters a visitor's packet, be it for the host or for a pod."""
+    return chain.get("hook") == "input" or (chain.get("hook"), chain.get("type")) == ("prerouting", "filter")
+
+
 def nftables_outcomes(table: Iterable[Mapping[str, Any]], visit: Visit) -> dict[str, Outcome]:
     """Judge a table's input chains, and those that drop the visit before it is routed.
 
@@ -123,7 +126,7 @@ def nftables_outcomes(table: Iterable[Mapping[str, Any]], visit: Visit) -> dict[
     for entry in table:
         if rule := entry.get("rule"):
             chains.setdefault(rule["chain"], []).extend(_nft_rules(rule["expr"], visit))
-        elif (chain := entry.get("chain")) and chain.get("hook") in HOOKS:
+        elif (chain := entry.get("chain")) and is_firewall(chain):
             hooked[chain["name"]] = chain
     outcomes = {name: _outcome(chains, name, chain.get("policy", "accept")) for name, chain in hooked.items()}
     return {

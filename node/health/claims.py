@@ -26,7 +26,7 @@ from node.volumes.persistent import CLAIMS
 # The share of a processor that scanning may take. With many files, scans become rare.
 _DUTY_CYCLE = 0.001
 # Seconds of CPU time for one claim in one look. The next look goes on from there.
-MAX_SECONDS = 3.0
+MAX_SECONDS = 10.0
 
 
 @dataclass

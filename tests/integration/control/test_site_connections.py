@@ -79,7 +79,7 @@ async def test_all_ways_to_one_service_share_a_finding():
     async with site(BAD, policy=False) as (cluster, visitors):
         await cluster.client.patch(resources.SERVICES, "web", {"spec": {"type": "NodePort"}}, NAMESPACE)
         await visitors.come(30)
-        (finding,) = (f for f in await cluster.monitor.findings() if f.object.namespace == NAMESPACE)
+        (finding,) = await cluster.monitor.findings()
         assert [str(ref) for ref in (finding.object, *finding.affected)] == ["ingress/web", "service/web"]
 
 

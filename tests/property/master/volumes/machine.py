@@ -110,6 +110,7 @@ class Machine(FakeMachine):
         if "resume-sync" in words:
             # The resynchronization goes on in the kernel of either machine.
             for machine in self.machines.values():
+                assert isinstance(machine, Machine)
                 machine.wake()
         return done
 

@@ -182,7 +182,7 @@ def test_a_peer_is_late_if_two_of_three_answers_are(monkeypatch, delays, is_late
 def test_a_late_path_between_the_only_two_nodes_names_both() -> None:
     outcome = Outcome(dict.fromkeys(peers_of([node(2)], "n1"), Reach.LATE), dns=True)
     (finding,) = findings_of(settings("n1"), (), outcome, None)
-    annotations = {node_findings.ANNOTATION: node_findings.encode([finding])}
+    annotations = {node_findings.ANNOTATION: node_findings.encode([finding]) or ""}
     (finding,) = published(node(1, **annotations))
     assert (finding.object, finding.affected) == (Ref("Node", "n2"), (Ref("Node", "n1"),))
     assert "take over 0.6 s" in finding.cause

@@ -34,7 +34,7 @@ from master.apiserver.writes.create import Creator
 from master.apiserver.writes.delete import Deleter
 from master.apiserver.writes.eviction import Evictor
 from master.apiserver.writes.scale import Scaler
-from master.apiserver.writes.tokens import TokenIssuer
+from master.apiserver.writes.tokens import TokenIssuer, is_for_own_account
 from master.apiserver.writes.update import Updater
 from master.auth.attributes import AccessRequest
 from master.auth.users import APISERVER
@@ -220,7 +220,9 @@ class ApiHandlers(Handlers):
     @override
     async def create(self, user: User, target: Target, body: Body, options: WriteOptions) -> Written:
         arrived_at = self._arrivals.now()
-        await self._context.authorize(user, "create", target)
+        # The right to such a token depends on the request's body, so the issuer authorizes it.
+        if not is_for_own_account(user, target):
+            await self._context.authorize(user, "create", target)
         bodies.check_options(options)
         review_handler = None if target.subresource else self._reviews.of(target.resource)
         if review_handler is not None or target.resource is BINDINGS or target.subresource:

@@ -14,7 +14,7 @@ from kybern.api.defaults import config
 from kybern.api.errors import Cause, CauseType
 from kybern.api.metadata import encode
 from kybern.api.records.users import makers
-from kybern.api.records.users.credentials import REMOVED
+from kybern.api.records.users.credentials import REMOVED, USERS_NAMESPACE
 from kybern.api.records.users.makers import Made, MadeKind, Makers
 from kybern.api.resources import Resource
 from kybern.api.schema import load_kind
@@ -29,7 +29,7 @@ from master.auth.authenticator import user_of
 from master.auth.node_authorizer import token_audiences
 from master.auth.service_account_tokens import BoundObject, TokenSubject
 from master.auth.users import CONTROLLERS, node_name
-from master.interface import Body, Target, User, WriteOptions, Written
+from master.interface import Anchor, Body, Target, User, WriteOptions, Written
 from master.storage.entry import Entry
 
 TOKEN_REQUEST = Resource("authentication.k8s.io", "v1", "TokenRequest", "tokenrequests")
@@ -42,6 +42,14 @@ _BINDABLE: Mapping[str, Resource] = {
     "Secret": resources.SECRETS,
     "Node": resources.NODES,
 }
+
+
+def is_for_own_account(user: User, target: Target) -> bool:
+    """Whether a user of `kybern user` asks for a token of the own account, with a token that is bound to no object."""
+    if target.subresource != "token":
+        return False
+    account = Anchor(target.resource.plural, USERS_NAMESPACE, target.name, user.uid)
+    return target.namespace == USERS_NAMESPACE and user.anchors == (account,)
 
 
 class TokenIssuer:
@@ -61,6 +69,8 @@ class TokenIssuer:
         config.token_request(request)
         spec = request["spec"]
         seconds = int(spec["expirationSeconds"])
+        if is_for_own_account(user, target) and not self._gives_nothing_more(user, spec):
+            await self._context.authorize(user, "create", target)
         _check_seconds(seconds)
         reference = spec.get("boundObjectRef") or {}
         # Reads that begin together share one round trip to the store.
@@ -94,6 +104,16 @@ class TokenIssuer:
         token = self._context.signer.sign(subject, spec["audiences"], accepted)
         answer = self._answer(target, request, token, timedelta(seconds=seconds))
         return Written(answer, created=True, warnings=warnings)
+
+    def _gives_nothing_more(self, user: User, spec: Document) -> bool:
+        """Whether a token would be for the API alone, and expire no later than the token with which the user asks.
+
+        Such a token of the own account needs no role. `kybern dashboard` asks for one, to keep the long-lived token
+        out of the browser.
+        """
+        expires = self._context.clock.now().timestamp() + int(spec["expirationSeconds"])
+        is_plain = not spec.get("audiences") and not spec.get("boundObjectRef")
+        return is_plain and user.expires is not None and expires <= user.expires
 
     async def _record(self, user: User, subject: TokenSubject, seconds: int) -> list[str]:
         """List a token among what its makers have made, or return a warning. One that is void is not issued."""

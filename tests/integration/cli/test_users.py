@@ -9,10 +9,12 @@ import json
 import shutil
 import subprocess
 import sys
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
+from cli.cluster.users.tokens import claims_of
 from cli.main import run
 from kybern import pki
 from kybern.api import resources
@@ -149,7 +151,12 @@ async def test_a_user_has_only_the_role_and_the_audit_log_names_the_user(machine
         assert await kybern(file, line) == 1
         assert "forbidden" in capsys.readouterr().err
     assert await kybern(file, "dashboard") == 0
-    assert "as long as your kubeconfig" in capsys.readouterr().err
+    printed = capsys.readouterr()
+    claims = claims_of(printed.out.split()[-1])
+    assert claims is not None
+    assert claims.issued is not None
+    assert (claims.name, claims.expires - claims.issued) == ("ada", timedelta(hours=1))
+    assert "good for 60m" in printed.err
     assert "system:serviceaccount:kybern-users:ada" in machine.master.audit.log.read_text()
     assert await machine.as_root(f"user renew ada --out {file} --force") == 0
     assert [await code(ada), await code(read_access([file]))] == [200, 200]

@@ -9,7 +9,8 @@ import pytest
 
 from kybern.api.errors import StatusError
 from kybern.api.kinds.certificates import POD_CERTIFICATE_REQUESTS
-from kybern.api.resources import NODES, SECRETS, SERVICE_ACCOUNTS
+from kybern.api.records.users.credentials import USERS_NAMESPACE
+from kybern.api.resources import NAMESPACES, NODES, SECRETS, SERVICE_ACCOUNTS
 from kybern.clock import run_virtual
 from master.controllers.auth import token_secrets
 from tests.integration.apiserver.api import Api
@@ -48,6 +49,42 @@ def test_a_token_that_is_bound_to_a_node_ends_with_it() -> None:
             await api.list(NODES)
             with pytest.raises(StatusError, match="Unauthorized"):
                 await world.server.authenticator.token(token)
+
+    run_virtual(main())
+
+
+def test_a_user_without_a_role_gets_only_an_own_token_that_gives_nothing_more() -> None:
+    async def main() -> None:
+        async with serving(nodes=1) as world:
+            admin = Api(world.server)
+
+            async def token(api: Api, name: str, namespace: str = USERS_NAMESPACE, **spec: object) -> Api:
+                answer = await api.post(SERVICE_ACCOUNTS, name, "token", {"spec": spec}, namespace)
+                return api.as_user(await world.server.authenticator.token(answer["status"]["token"]))
+
+            await admin.create(NAMESPACES, {"metadata": {"name": USERS_NAMESPACE}})
+            for name, namespace in (("ada", USERS_NAMESPACE), ("bob", USERS_NAMESPACE), ("ada", "default")):
+                await admin.create(SERVICE_ACCOUNTS, {"metadata": {"name": name}}, namespace)
+            node = {"kind": "Node", "name": "n1"}
+            ada = await token(admin, "ada", expirationSeconds=7200)
+            bound = await token(admin, "ada", expirationSeconds=7200, boundObjectRef=node)
+            program = await token(admin, "ada", "default", expirationSeconds=7200)
+            brief = await token(ada, "ada")
+            assert brief.user.name == ada.user.name
+            await asyncio.sleep(10)
+            for refused in (
+                lambda: token(brief, "ada"),
+                lambda: token(ada, "ada", expirationSeconds=7200),
+                lambda: token(ada, "ada", audiences=["vault"]),
+                lambda: token(ada, "ada", boundObjectRef=node),
+                lambda: token(ada, "bob"),
+                lambda: token(ada, "ada", "default"),
+                lambda: token(bound, "ada"),
+                lambda: token(program, "ada"),
+                lambda: token(program, "ada", "default"),
+            ):
+                with pytest.raises(StatusError, match="cannot create"):
+                    await refused()
 
     run_virtual(main())
 

@@ -192,7 +192,7 @@ def _standstill(
 ) -> Iterator[Finding]:
     """Yield a finding for an object that is overdue. `nodes.py` drops it if another finding tells the cause."""
     is_short = subject.suspect.shortage is not None
-    # The advice to roll back is given for any rollout that waits.
+    # The advice to roll back names no cause, and excuses nothing.
     told = [finding for finding in verdict.findings if finding.reason != reasons.ROLLOUT_STUCK]
     # A gate is meant to be lifted, and a workload cannot tell one whose controller is gone.
     is_gated = (is_short or found.controller is not None) and any(f.reason == reasons.SCHEDULING_GATED for f in told)

@@ -58,7 +58,7 @@ def explain_deployment(world: ClusterState, deployment: AnyObject) -> Diagnosis:
     current = newest.wanted.get("replicas", 0) if deployment.wanted.get("replicas") else desired
     below = explain_pod_owner(world, newest)
     old = [s for s in sets if s is not newest and int(s.found.get("replicas") or 0)]
-    if old and below.state is not State.FINE:
+    if old and (below.state is State.BROKEN or (below.state is not State.FINE and _has_timed_out(deployment))):
         kept = sum(int(s.found.get("readyReplicas") or 0) for s in old)
         serving = "1 older pod still serves" if kept == 1 else f"{kept} older pods still serve"
         says = f"{says}: the rollout of revision {_revision(newest)} is stuck, and {serving}"
@@ -97,6 +97,12 @@ def _by_own_status(world: ClusterState, deployment: AnyObject, about: Ref, desir
     if any(verdict.state is State.BROKEN for verdict in below):
         return broken(about, says, *below)
     return waiting(about, says, *below) if available < desired or below else fine(about, says)
+
+
+def _has_timed_out(deployment: AnyObject) -> bool:
+    """Whether a rollout has made no progress for `progressDeadlineSeconds`."""
+    progressing = deployment.condition("Progressing")
+    return progressing is not None and progressing.status == "False"
 
 
 def _with_rollback(verdict: Diagnosis, about: Ref) -> Diagnosis:

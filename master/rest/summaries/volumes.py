@@ -102,7 +102,7 @@ def of_claims(
             claim.name,
             replace(backup, possible=False) if is_drill else backup,
             tuple(sorted(users[claim.key] | of_template)),
-            _copies(volume) if volume is not None else (),
+            copies_of(volume) if volume is not None else (),
             is_claim=True,
             size=str(claim.spec["resources"]["requests"]["storage"]),
             activity=_activity(claim),
@@ -178,7 +178,8 @@ def _protection(
     return Protection(Safety.SAVED if last else Safety.MISSING, detail, last, possible)
 
 
-def _copies(volume: StorageObject) -> tuple[Copy, ...]:
+def copies_of(volume: StorageObject) -> tuple[Copy, ...]:
+    """The nodes that have a volume's files."""
     if (record := replication.of_volume(volume)) is not None:
         return tuple(Copy(node, node in record.current) for node in (record.primary, record.peer) if node)
     node = _NODE_OF({"metadata": {"annotations": volume.metadata.annotations}, "spec": volume.spec})

@@ -45,9 +45,12 @@ def _node_of(obj: Mapping[str, Any]) -> str:
         return record.primary
     if VOLUME_NODE in annotations:
         return str(annotations[VOLUME_NODE])
-    required = (((obj.get("spec") or {}).get("nodeAffinity") or {}).get("required") or {}).get(
-        "nodeSelectorTerms"
-    ) or ()
+    return pinned_node(obj.get("spec") or {})
+
+
+def pinned_node(spec: Mapping[str, Any]) -> str:
+    """The one host that a volume's node affinity names; empty if it names none or several."""
+    required = ((spec.get("nodeAffinity") or {}).get("required") or {}).get("nodeSelectorTerms") or ()
     expressions = [e for term in required for e in term.get("matchExpressions") or ()]
     names = [v for e in expressions if e.get("key") == wellknown.LABEL_HOSTNAME for v in e.get("values") or ()]
     return str(names[0]) if len(names) == 1 else ""

@@ -6,12 +6,12 @@ import { Note } from "./basics.js";
 /** [{claim, text}]; `change` has the `action` and its values. An entry without a claim says that nothing is known. */
 export async function stakesOf({ kind }, { metadata, spec }, change) {
   const namespace = kind === "Namespace" ? metadata.name : kind === "PersistentVolume" ? spec.claimRef?.namespace : metadata.namespace;
-  if (!namespace) return [];
+  if (!namespace && kind !== "Node") return [];
   const unknown = (why) => [{ claim: "", text: `What this does to volumes could not be checked: ${why}` }];
   try {
     const { items, unseen } = await call("/kybern/v1/summaries/stakes", { query: { ...change, namespace, kind, name: metadata.name } });
-    const mayHaveClaims = kind === "Namespace" || /"(volumeName|claimName|claimRef|volumeClaimTemplates)"/.test(JSON.stringify(spec ?? {}));
-    return unseen.length && mayHaveClaims ? unknown("you may not list claims.") : items;
+    const mayHaveClaims = kind === "Namespace" || kind === "Node" || /"(volumeName|claimName|claimRef|volumeClaimTemplates)"/.test(JSON.stringify(spec ?? {}));
+    return unseen.length && mayHaveClaims ? unknown(`you may not list ${unseen.join(" or ")}.`) : items;
   } catch (error) {
     return unknown(error.message);
   }

@@ -1,9 +1,16 @@
-// What the user may do, asked of the server once per question, so that the page offers nothing that would be refused.
-import { useEffect, useState } from "../vendor/preact.js";
-import { call } from "./api.js";
+// What the user may do, asked of the server, so that the page offers nothing that would be refused.
+import { effect, signal, useEffect, useState } from "../vendor/preact.js";
+import { call, refusals } from "./api.js";
 
 const RETRY = 5_000;
+// Roles change, so the answers are forgotten this often, and whenever a request is forbidden.
+const MAX_AGE = 30_000;
 const answers = new Map();
+const round = signal(0);
+
+setInterval(() => document.hidden || forgetAnswers(), MAX_AGE);
+addEventListener("visibilitychange", () => document.hidden || forgetAnswers());
+effect(() => void (refusals.value && forgetAnswers()));
 
 /** Whether the user may do `verb` with objects of a kind; `about`: {namespace, name, subresource}. */
 export function allowed(verb, kind, { namespace = "", name = "", subresource = "" } = {}) {
@@ -23,6 +30,7 @@ function review(spec) {
 
 export function forgetAnswers() {
   answers.clear();
+  round.value = round.peek() + 1;
 }
 
 /** The same in a component: undefined until the server has answered. */
@@ -42,6 +50,6 @@ function useReview(ask, key) {
     const update = () => asked && ask().then((may) => asked && setAnswer({ key, may }), () => setTimeout(update, RETRY));
     if (ask) update();
     return () => void (asked = false);
-  }, [key]);
+  }, [key, round.value]);
   return answer.key === key ? answer.may : undefined;
 }

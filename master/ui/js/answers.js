@@ -1,6 +1,7 @@
 // The answers of routes that cannot be watched. They are asked for again while they are shown.
 import { signal, useEffect, useState } from "../vendor/preact.js";
 import { ApiError, call } from "./api.js";
+import { recoveries } from "./connection.js";
 import { queue } from "./stories.js";
 
 const INTERVAL = 10_000;
@@ -45,7 +46,7 @@ export function useAnswer(path, query = {}, options = {}) {
       clearTimeout(timer);
       abort.abort();
     };
-  }, [key, may, every, version, round.value]);
+  }, [key, may, every, version, round.value, recoveries.value]);
   if (may === false) return { error: new ApiError(403, { message: "Your role does not include this." }) };
   return answer.key === key ? answer : {};
 }

@@ -1,9 +1,15 @@
 // Requests to the API server as the user who is logged in. Refusals are thrown as ApiError.
-import { logOut, protocols, token, user } from "./session.js";
+import { signal } from "../vendor/preact.js";
+import { outlastOutage } from "./connection.js";
+import { holdButton, whileHeld } from "./presses.js";
+import { authorization, endSession, protocols, user } from "./session.js";
 
 const TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
 export const ACCEPT = { table: TABLE, metadata: METADATA, object: "application/json" };
+
+/** Counts the requests that were forbidden, each of which may mean that the user has lost a role. */
+export const refusals = signal(0);
 
 export class ApiError extends Error {
   constructor(code, status) {
@@ -21,43 +27,63 @@ const PAUSE = 250;
 
 /**
  * Ask for a path; returns the decoded answer. `body` is sent as JSON unless it is text already. `safe`: asking twice does no
- * harm, so a lost connection is tried again.
+ * harm, so a lost connection is tried again, and the request waits for the end of an outage.
  */
-export async function call(path, options) {
-  const answer = await send(path, options);
-  return decode(await answer.text(), answer);
+export async function call(path, { method = "GET", safe = method === "GET", ...options } = {}) {
+  const once = async () => {
+    const answer = await send(path, { method, ...options }, safe ? TRIES : 1);
+    return decode(await answer.text().catch(lost), answer);
+  };
+  if (!safe) return whileHeld(once);
+  const asker = user.value;
+  for (;;) {
+    try {
+      return await once();
+    } catch (error) {
+      const mayBeOutage = error instanceof ApiError && (error.code === 0 || error.code >= 500);
+      if (!(asker && mayBeOutage && (await outlastOutage()) && user.value === asker)) throw error;
+    }
+  }
 }
 
 /** POST a body, and yield each line of JSON in the answer as it comes. */
 export async function* postForRecords(path, body) {
-  const reader = (await send(path, { method: "POST", body })).body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
-  for (let piece = await reader.read(); !piece.done; piece = await reader.read()) {
-    const lines = (rest + piece.value).split("\n");
-    rest = lines.pop();
-    yield* lines.map((line) => JSON.parse(line));
+  const release = holdButton();
+  try {
+    const reader = (await send(path, { method: "POST", body }, 1)).body.pipeThrough(new TextDecoderStream()).getReader();
+    let rest = "";
+    for (let piece = await reader.read(); !piece.done; piece = await reader.read()) {
+      const lines = (rest + piece.value).split("\n");
+      rest = lines.pop();
+      yield* lines.map((line) => JSON.parse(line));
+    }
+  } finally {
+    release();
   }
 }
 
-async function send(path, { method = "GET", query, body, type = "application/json", accept, abort, safe = method === "GET" } = {}) {
-  const headers = { Accept: accept ?? ACCEPT.object };
-  if (token()) headers.Authorization = `Bearer ${token()}`;
+async function send(path, { method, query, body, type = "application/json", accept, abort }, tries) {
+  const headers = { Accept: accept ?? ACCEPT.object, ...authorization() };
   if (body !== undefined) headers["Content-Type"] = type;
   const sent = body === undefined || typeof body === "string" ? body : JSON.stringify(body);
-  const answer = await reach(address(path, query), { method, headers, body: sent, signal: abort }, safe ? TRIES : 1);
+  const answer = await reach(address(path, query), { method, headers, body: sent, signal: abort }, tries);
   if (answer.ok) return answer;
-  const text = await answer.text();
+  const text = await answer.text().catch(lost);
   const told = decode(text, answer);
-  if (answer.status === 401 && user.value) logOut("Your session has ended: log in again.");
+  if (answer.status === 401) endSession(headers);
+  if (answer.status === 403) refusals.value += 1;
   throw new ApiError(answer.status, typeof told === "object" ? told : { message: text });
+}
+
+function lost(error) {
+  throw error.name === "AbortError" ? error : new ApiError(0, { message: "the server cannot be reached" });
 }
 
 async function reach(url, request, tries) {
   try {
     return await fetch(url, request);
   } catch (error) {
-    if (error.name === "AbortError") throw error;
-    if (tries <= 1) throw new ApiError(0, { message: "the server cannot be reached" });
+    if (error.name === "AbortError" || tries <= 1) lost(error);
     await new Promise((done) => setTimeout(done, PAUSE));
     return reach(url, request, tries - 1);
   }

@@ -2,8 +2,19 @@
 // Tones: "good", "busy" (on its way), "bad", "idle" (nothing is expected of it).
 // `working`: busy as it should be, for however long, like a Job whose pods run.
 
-/** The tone of each state that `kybern why` knows. */
-export const TONES = { Fine: "good", Waiting: "busy", Broken: "bad", Unknown: "busy" };
+// The states that somebody has chosen, by the reason of their finding. `kybern status` does not count them as faults either.
+const CHOSEN = new Map([["NodeCordoned", "Cordoned"], ["Suspended", "Suspended"], ["Paused", "Paused"]]);
+
+/** The tone of each state that `kybern why` knows, and of each chosen one. */
+export const TONES = { Fine: "good", Waiting: "busy", Broken: "bad", Unknown: "busy", Cordoned: "idle", Suspended: "idle", Paused: "idle" };
+
+/** An answer of `kybern why`. If only a choice keeps the object from working, that choice is its state. */
+export function withChosenState(answer) {
+  const isItself = ({ object }) => ["kind", "namespace", "name"].every((field) => object?.[field] === answer.object[field]);
+  const state = answer.state === "Broken" && answer.finding && isItself(answer.finding) && CHOSEN.get(answer.finding.reason);
+  if (!state || answer.others.some(({ severity }) => severity === "Critical")) return answer;
+  return { ...answer, state, chain: answer.chain.map((link) => (isItself(link) ? { ...link, state } : link)) };
+}
 
 const PASSING = /^(Pending|ContainerCreating|PodInitializing|Terminating|Init:\d|SchedulingGated|NotReady)/;
 const ENDED = /^(Completed|Succeeded)$/;
@@ -30,7 +41,9 @@ export function worstOf(objects, verdicts) {
   if (results.some((result) => result?.answer?.state === "Broken")) return { tone: "bad", word: "Unhealthy" };
   if (results.includes(undefined)) return { tone: "idle", word: "Checking…" };
   if (results.some(({ answer }) => !answer || answer.unknown)) return { tone: "busy", word: "Not checked" };
-  return results.every(({ answer }) => answer.state === "Fine") ? { tone: "good", word: "Healthy" } : { tone: "busy", word: "In progress" };
+  const states = results.map(({ answer }) => answer.state);
+  if (states.includes("Waiting")) return { tone: "busy", word: "In progress" };
+  return states.length > 0 && !states.includes("Fine") ? { tone: "idle", word: states[0] } : { tone: "good", word: "Healthy" };
 }
 
 /** An application that is scaled to 0 has no fault, but it does not run either. */

@@ -1,6 +1,7 @@
 // Live lists: the server's tables (or whole objects), first in pieces, then by one watch. Views of the same list share it.
 import { signal, useEffect, useMemo } from "../vendor/preact.js";
 import { ACCEPT, call, close, socket } from "./api.js";
+import { recoveries } from "./connection.js";
 import { pathOf } from "./kinds.js";
 
 // The first piece is what a screen shows; the rest follows in large ones.
@@ -158,10 +159,8 @@ function leave(key, list) {
   }, LINGER);
 }
 
-/** Load every list again: its watch may be dead without knowing it. */
-export function refreshAll() {
-  for (const list of open.values()) list.start();
-}
+// After an outage, a list's watch may be dead without knowing it.
+recoveries.subscribe(() => open.forEach((list) => list.start()));
 
 /** End every list: another user sees other things. */
 export function closeAll() {

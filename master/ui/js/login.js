@@ -1,14 +1,21 @@
 // Logging in: the server says whose token (or certificate) it is, and what it serves.
 import { allowed, forgetAnswers } from "./access.js";
-import { call } from "./api.js";
+import { ApiError, call } from "./api.js";
+import { discardDrafts } from "./drafts.js";
 import { discover } from "./kinds.js";
 import { setHome } from "./route.js";
 import { forget, notice, ownNamespaces, remember, remembered, user } from "./session.js";
 
 const REVIEW = { apiVersion: "authentication.k8s.io/v1", kind: "SelfSubjectReview" };
+// A browser refuses to send other characters in a header, which would look like a lost connection.
+const TOKEN = /^[!-~]*$/;
+
+// Who was last logged in on this page.
+let previous;
 
 /** Log in with a token; with an empty one as whoever the connection's certificate says. Throws ApiError. */
 export async function logIn(text) {
+  if (!TOKEN.test(text)) throw new ApiError(401, { message: "the token is not valid" });
   remember(text);
   try {
     await enter();
@@ -31,10 +38,21 @@ export async function resume() {
 
 async function enter() {
   const told = await call("/apis/authentication.k8s.io/v1/selfsubjectreviews", { method: "POST", body: REVIEW, safe: true });
+  const { username, uid } = told.status.userInfo;
+  const identity = JSON.stringify([username, uid]);
+  if (previous && previous !== identity) return startAfresh();
+  previous = identity;
   forgetAnswers();
   await Promise.all([discover(), findNamespaces()]);
   notice.value = "";
   user.value = told.status.userInfo;
+}
+
+/** Only a new page is sure to have nothing of the last user. */
+function startAfresh() {
+  discardDrafts();
+  history.replaceState(null, "", location.pathname);
+  location.reload();
 }
 
 async function findNamespaces() {

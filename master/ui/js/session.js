@@ -11,8 +11,13 @@ export const ownNamespaces = signal([]);
 /** Why the login page is shown, when it is not the first time. */
 export const notice = signal("");
 
-export function token() {
+function token() {
   return sessionStorage.getItem(TOKEN) ?? "";
+}
+
+/** The headers that say who asks. */
+export function authorization() {
+  return token() ? { Authorization: `Bearer ${token()}` } : {};
 }
 
 /** Whether this tab has something to log in with again after a reload. */
@@ -36,6 +41,11 @@ export function logOut(why = "") {
   forget();
   notice.value = why;
   user.value = null;
+}
+
+/** The server has refused these headers. A late answer to an earlier session's request does not end the current session. */
+export function endSession({ Authorization }) {
+  if (user.value && Authorization === authorization().Authorization) logOut("Your session has ended: log in again.");
 }
 
 /** The subprotocols of a WebSocket: browsers cannot set its headers, so the token is one of them. */

@@ -1,6 +1,8 @@
 // What the server tells of single objects: why one is as it is, how long its last change took. Asked for a few at a time.
 import { useEffect, useState } from "../vendor/preact.js";
 import { call } from "./api.js";
+import { recoveries } from "./connection.js";
+import { withChosenState } from "./health.js";
 import { paths } from "./kinds.js";
 
 export const WHY = "/kybern/v1/why";
@@ -30,7 +32,8 @@ const inTurn = queue(MAX_CONCURRENT);
 
 /** The answer of a path about an object, when it is this question's turn. */
 export function ask(path, { kind, namespace = "", name }, abort) {
-  return inTurn(() => abort.aborted || call(path, { query: { kind, namespace, name }, abort }));
+  const request = () => call(path, { query: { kind, namespace, name }, abort }).then((answer) => (path === WHY ? withChosenState(answer) : answer));
+  return inTurn(() => abort.aborted || request());
 }
 
 /**
@@ -58,6 +61,6 @@ export function useStory(path, { kind, namespace = "", name, version }, { wanted
       clearTimeout(timer);
       abort.abort();
     };
-  }, [served, wanted, about, version]);
+  }, [served, wanted, about, version, recoveries.value]);
   return known;
 }

@@ -1,7 +1,7 @@
 // What nodes and pods use now (metrics.k8s.io, as `kubectl top`), asked again every 15 seconds while it is shown.
-import { useEffect, useState } from "../vendor/preact.js";
+import { useMemo } from "../vendor/preact.js";
 import { useAllowed } from "./access.js";
-import { call } from "./api.js";
+import { useAnswer } from "./answers.js";
 import { bytes, cores, quantity } from "./format.js";
 import { fits } from "./health.js";
 import { byId, pathOf } from "./kinds.js";
@@ -12,18 +12,10 @@ export const MAX_MEASURED = 2000;
 
 /** "NAMESPACE/NAME" to {cpu, memory}; null where there are no figures for this user. `plural`: "nodes" or "pods". */
 export function useUse(plural, namespace = "", wanted = true) {
-  const [found, setFound] = useState(null);
   const kind = wanted ? byId.value.get(`${plural}.metrics.k8s.io`) : null;
   const may = useAllowed("list", kind, { namespace });
-  useEffect(() => {
-    setFound(null);
-    if (!may) return undefined;
-    const ask = () => call(pathOf(kind, namespace)).then(({ items }) => setFound(new Map(items.map(figures))), () => {});
-    ask();
-    const timer = setInterval(ask, EVERY);
-    return () => clearInterval(timer);
-  }, [may, kind?.id, namespace]);
-  return found;
+  const { value } = useAnswer(kind && pathOf(kind, namespace), {}, { may, every: EVERY });
+  return useMemo(() => (value ? new Map(value.items.map(figures)) : null), [value]);
 }
 
 function figures({ metadata, usage, containers = [] }) {

@@ -1,5 +1,6 @@
 // The server's verdict (`kybern why`) on each of many rows. A page's own guess only decides which rows are asked about first.
 import { useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
+import { recoveries } from "./connection.js";
 import { paths } from "./kinds.js";
 import { WHY, ask } from "./stories.js";
 
@@ -34,6 +35,8 @@ export function useVerdicts(rows) {
     const abort = new AbortController();
     const asking = new Set();
     let timer;
+    // The verdicts from before an outage are due at once, like those on changed rows.
+    for (const known of verdicts.values()) known.version = undefined;
     const next = () => {
       const now = Date.now();
       let [best, least] = [null, Infinity];
@@ -54,6 +57,7 @@ export function useVerdicts(rows) {
         const began = Date.now();
         asking.add(row.uid);
         const result = await ask(WHY, row, abort.signal).then((answer) => ({ answer }), (error) => ({ error }));
+        if (abort.signal.aborted) return;
         asking.delete(row.uid);
         verdicts.set(row.uid, { ...result, version: versionOf(row), at: Date.now() });
         timer ??= setTimeout(() => ((timer = undefined), redraw((count) => count + 1)), IDLE);
@@ -67,7 +71,7 @@ export function useVerdicts(rows) {
       abort.abort();
       clearTimeout(timer);
     };
-  }, [served]);
+  }, [served, recoveries.value]);
   // A copy, because a component is not drawn again while its properties stay the same objects.
   return useMemo(() => (served ? new Map(verdicts) : null), [served, round]);
 }

@@ -23,6 +23,8 @@ class FakeAgent(node_agent_pb2_grpc.NodeAgentServicer):
         self.requests: list[Any] = []
         self.sizes: list[tuple[int, int]] = []
         self.ended = asyncio.Event()
+        # The lines of some pods' logs, by the pod's name. Other pods have numbered lines.
+        self.logs: dict[str, list[str]] = {}
         # What the command `take` has read of its standard input, to the end.
         self.taken: asyncio.Queue[bytes] = asyncio.Queue()
 
@@ -35,8 +37,8 @@ class FakeAgent(node_agent_pb2_grpc.NodeAgentServicer):
         await context.send_initial_metadata(())
         try:
             count = request.tail_lines if request.HasField("tail_lines") else 3
-            for number in range(count):
-                yield pb.LogsResponse(data=f"line {number}\n".encode())
+            for line in self.logs.get(request.container.pod, (f"line {number}" for number in range(count))):
+                yield pb.LogsResponse(data=f"{line}\n".encode())
             if request.follow:
                 await asyncio.Event().wait()
         finally:

@@ -1,6 +1,7 @@
 // What containers write, as they write it: one of a pod, or all of a workload, also those that are gone.
 import { html, useEffect, useMemo, useRef, useState } from "../../vendor/preact.js";
 import { call, close, socket } from "../api.js";
+import { recoveries } from "../connection.js";
 import { byId, pathOf } from "../kinds.js";
 import { Loading, Note } from "../parts/basics.js";
 
@@ -10,6 +11,7 @@ const LINE = 18;
 const GATHER = 80;
 const RETRY = 2000;
 const ALL_PODS = "/kybern/v1/logs";
+const STAMP = /^\d{4}-\d\d-\d\dT\S+(?= )/;
 const NOTHING = { records: [], notices: [], error: "", ended: false, loading: true };
 // What would begin another line or reverse this one, and so could pass for another pod's.
 // eslint-disable-next-line no-control-regex
@@ -28,7 +30,8 @@ export function Logs({ pod }) {
   const [previous, setPrevious] = useState(false);
   const [times, setTimes] = useState(false);
   const [typed, setTyped] = useState("");
-  const { lines, error, ended, loading } = useLines(pod, { container, previous, timestamps: times });
+  const { lines: stamped, error, ended, loading } = useLines(pod, container, previous);
+  const lines = useMemo(() => (times ? stamped : stamped.map((line) => line.slice((stampOf(line)?.length ?? -1) + 1))), [stamped, times]);
   const found = useMemo(() => search(lines, typed), [lines, typed]);
   return html`<div class="logs">
     <div class="list-bar">
@@ -69,7 +72,7 @@ export function WorkloadLogs({ kind, namespace, name, period = "", sources = [{ 
       }),
     );
     return () => stops.forEach((stop) => stop());
-  }, [JSON.stringify(sources), namespace, since]);
+  }, [JSON.stringify(sources), namespace, since, recoveries.value]);
   const lines = useMemo(() => records.map((one) => `${times ? `${one.at} ` : ""}${one.pod} ${one.container} | ${one.text}`), [records, times]);
   const found = useMemo(() => search(lines, typed), [lines, typed]);
   return html`<div class="logs">
@@ -156,16 +159,24 @@ function search(lines, typed) {
   return word ? lines.filter((line) => line.toLowerCase().includes(word)) : lines;
 }
 
-/** The lines of a log while the component is there. */
-function useLines({ metadata }, { container, previous, timestamps }) {
-  const [state, setState] = useState({ lines: [], loading: true });
+function stampOf(line) {
+  return STAMP.exec(line)?.[0];
+}
+
+/** The lines of a log, with their timestamps, while the component is there. */
+function useLines({ metadata, status = {} }, container, previous) {
+  const log = useMemo(() => ({ lines: [] }), [metadata.uid, container, previous]);
+  const [state, setState] = useState({});
+  const statuses = [status.containerStatuses, status.initContainerStatuses, status.ephemeralContainerStatuses].flat();
+  const own = previous ? undefined : statuses.find((one) => one?.name === container);
+  const isRunning = Boolean(own?.state?.running);
   useEffect(() => {
-    setState({ lines: [], loading: true });
     const path = pathOf(byId.value.get("pods"), metadata.namespace, metadata.name, "log");
-    const query = { container, timestamps: timestamps ? "1" : "", tailLines: TAIL };
-    return previous ? earlier(path, { ...query, previous: "1" }, setState) : follow(path, { ...query, follow: "1" }, setState);
-  }, [metadata.uid, container, previous, timestamps]);
-  return state;
+    const query = { container, timestamps: "1", tailLines: TAIL };
+    const show = (shown) => setState({ log, ...shown });
+    return previous ? earlier(path, { ...query, previous: "1" }, show) : follow(path, query, log.lines, isRunning, show);
+  }, [log, isRunning, own?.restartCount, recoveries.value]);
+  return state.log === log ? state : { lines: log.lines, loading: true };
 }
 
 function earlier(path, query, setState) {
@@ -175,38 +186,54 @@ function earlier(path, query, setState) {
   return () => abort.abort();
 }
 
-function follow(path, query, setState) {
-  const lines = [];
-  const decoder = new TextDecoder();
-  let rest = "";
+/** Adds to `lines`. A stream also ends when a master or a node's agent stops, so it is opened again while the container runs. */
+function follow(path, query, lines, isRunning, setState) {
+  const abort = new AbortController();
+  let connection;
   let timer;
-  let begun = false;
   const show = (more = {}) => {
     timer = undefined;
     setState({ lines: lines.slice(), error: "", ended: false, ...more });
   };
-  const connection = socket(path, query, "binary.k8s.io");
-  connection.binaryType = "arraybuffer";
-  connection.onopen = () => {
-    begun = true;
-    show();
+  const closed = (error) => {
+    if (abort.signal.aborted) return;
+    show({ ended: !isRunning, error: error?.message });
+    if (isRunning && error?.code !== 403) timer = setTimeout(open, RETRY);
   };
-  connection.onmessage = ({ data }) => {
-    const parts = (rest + decoder.decode(data, { stream: true })).replace(ESCAPES, "").split("\n");
-    rest = parts.pop();
-    for (const part of parts) lines.push(part);
-    if (lines.length > MAX_LINES) lines.splice(0, lines.length - MAX_LINES);
-    timer ??= setTimeout(show, GATHER);
-  };
-  connection.onclose = () => {
-    clearTimeout(timer);
-    if (rest) lines.push(rest);
-    if (begun) show({ ended: true });
-    // A WebSocket does not say why it was refused; the ordinary request does.
-    else call(path, { query: { ...query, follow: "", tailLines: 1 } }).then(() => show({ ended: true }), (error) => show({ error: error.message }));
-  };
+  function open() {
+    timer = undefined;
+    const decoder = new TextDecoder();
+    const sinceTime = stampOf(lines.at(-1) ?? "");
+    // The new stream begins with lines that the last one has brought.
+    const known = new Set(lines);
+    const add = (line) => known.has(line) || lines.push(line);
+    let rest = "";
+    let begun = false;
+    connection = socket(path, { ...query, follow: "1", ...(sinceTime && { sinceTime, tailLines: MAX_LINES }) }, "binary.k8s.io");
+    connection.binaryType = "arraybuffer";
+    connection.onopen = () => {
+      begun = true;
+      show();
+    };
+    connection.onmessage = ({ data }) => {
+      const parts = (rest + decoder.decode(data, { stream: true })).replace(ESCAPES, "").split("\n");
+      rest = parts.pop();
+      parts.forEach(add);
+      if (lines.length > MAX_LINES) lines.splice(0, lines.length - MAX_LINES);
+      timer ??= setTimeout(show, GATHER);
+    };
+    connection.onclose = () => {
+      clearTimeout(timer);
+      if (rest && !isRunning) add(rest);
+      if (begun) closed();
+      // A WebSocket does not say why it was refused; the ordinary request does.
+      else call(path, { query: { ...query, tailLines: 1 }, abort: abort.signal }).then(() => closed(), closed);
+    };
+  }
+  open();
   return () => {
-    connection.onclose = null;
+    abort.abort();
+    connection.onopen = connection.onclose = connection.onmessage = null;
     clearTimeout(timer);
     close(connection);
   };

@@ -1,10 +1,11 @@
 // The frame around every page: the menu, the namespace, who is logged in; and the keys that work everywhere.
 import { html, signal, useEffect } from "../../vendor/preact.js";
-import { useOutage } from "../connection.js";
+import { outage } from "../connection.js";
+import { discardDrafts, draftTitles } from "../drafts.js";
 import { byId, kinds, title } from "../kinds.js";
 import { useList } from "../lists.js";
 import { Note, Sayings } from "../parts/basics.js";
-import { Dialogs } from "../parts/dialog.js";
+import { ask, Dialogs } from "../parts/dialog.js";
 import { nextColours } from "../parts/screen.js";
 import { link, refine, route } from "../route.js";
 import { logOut, ownNamespaces, user } from "../session.js";
@@ -55,7 +56,7 @@ export function Shell() {
       <span class="space"></span>
       <button class="quiet" title="Light or dark" aria-label="Light or dark" onClick=${nextColours}>◐</button>
       <span class="who" title=${[user.value.username, ...(user.value.groups ?? [])].join(", ")}>${user.value.username.replace(/^system:serviceaccount:/, "")}</span>
-      <button class="quiet" onClick=${() => logOut()}>Log out</button>
+      <button class="quiet" onClick=${leave}>Log out</button>
     </header>
     <${Menu} place=${place} />
     <main id="main" tabindex="-1"><${Outage} /><${Place} path=${path} /></main>
@@ -63,10 +64,21 @@ export function Shell() {
 }
 
 function Outage() {
-  const outage = useOutage();
-  if (!outage) return null;
-  return html`<div class="outage"><${Note} tone="bad">${outage.cause}. This page shows the cluster as of ${outage.since.toLocaleTimeString()} and
-    ${" "}catches up when the master is back. The other masters serve the same page.<//></div>`;
+  if (!outage.value) return null;
+  const { cause, since } = outage.value;
+  return html`<div class="outage"><${Note} tone="bad">${cause}. This page shows the cluster as of ${since.toLocaleTimeString()} and
+    ${" "}catches up when the master is back.<//></div>`;
+}
+
+function leave() {
+  const titles = draftTitles();
+  if (!titles.length) return logOut();
+  const discard = () => {
+    discardDrafts();
+    logOut();
+  };
+  ask("Discard what is not saved?", ({ close }) => html`<ul>${titles.map((title) => html`<li key=${title}>${title}</li>`)}</ul>
+    <footer><button onClick=${close}>Cancel</button><button class="danger" onClick=${discard}>Discard and log out</button></footer>`);
 }
 
 function skip(event) {

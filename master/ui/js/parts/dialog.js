@@ -8,6 +8,10 @@ export function ask(title, content, { wide = false } = {}) {
   shown.value = { title, content, wide };
 }
 
+export function closeDialog() {
+  shown.value = null;
+}
+
 export function isShown(content) {
   return shown.value?.content === content;
 }
@@ -15,13 +19,12 @@ export function isShown(content) {
 export function Dialogs() {
   const element = useRef(null);
   const one = shown.value;
-  const close = () => (shown.value = null);
   useEffect(() => {
     if (one && !element.current.open) element.current.showModal();
   }, [one]);
   if (!one) return null;
-  return html`<dialog ref=${element} class=${one.wide ? "wide" : ""} aria-labelledby="dialog-title" onClose=${close}>
-    <header><h2 id="dialog-title">${one.title}</h2><button class="quiet" aria-label="Close" onClick=${close}>×</button></header>
-    <${one.content} close=${close} />
+  return html`<dialog ref=${element} class=${one.wide ? "wide" : ""} aria-labelledby="dialog-title" onClose=${closeDialog}>
+    <header><h2 id="dialog-title">${one.title}</h2><button class="quiet" aria-label="Close" onClick=${closeDialog}>×</button></header>
+    <${one.content} close=${closeDialog} />
   </dialog>`;
 }

@@ -1,4 +1,4 @@
-// A text with line numbers, and messages beside the lines that they are about.
+// A text with line numbers, and below it the messages about its lines.
 import { html, useEffect, useRef, useState } from "../../vendor/preact.js";
 
 const LINE = 19;
@@ -39,9 +39,8 @@ export function Editor({ text, marks = [], onInput, label }) {
         else if (event.key !== "Tab") delete area.current.dataset.leaving;
         onKeyDown(event);
       }}></textarea>
-    <div class="marks" id="editor-marks">
-      ${[...marked].map(([line, messages]) => html`<p key=${line} data-line=${line} style=${{ top: `${(line - 1) * LINE - top + 8}px` }}>
-        <span class="hidden">Line ${line}: </span>${messages.join("; ")}</p>`)}
+    <div class="marks" id="editor-marks" tabindex=${marks.length ? 0 : undefined}>
+      ${[...marked].map(([line, messages]) => html`<p key=${line} data-line=${line}><strong>Line ${line}:</strong> ${messages.join("; ")}</p>`)}
     </div>
   </div>`;
 }

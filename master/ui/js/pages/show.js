@@ -7,7 +7,7 @@ import { useObject } from "../lists.js";
 import { Age, Badge, Empty, Failure, Loading, Note, Tabs } from "../parts/basics.js";
 import { linkToList, route } from "../route.js";
 import { Actions } from "./actions.js";
-import { Edit } from "./edit.js";
+import { Edit, OrphanedDraft } from "./edit.js";
 import { EventTable, useEvents } from "./events.js";
 import { hasPods, Logs, WorkloadLogs } from "./logs.js";
 import { Terminal } from "./terminal.js";
@@ -31,7 +31,8 @@ function Known({ kind, namespace, name }) {
     return html`<h1>${name}</h1><${Note}>There is no ${kind.kind} ${name} (any more). These are the logs that the nodes have kept.<//>
       <${WorkloadLogs} kind=${kind} namespace=${namespace} name=${name} period="86400" />`;
   }
-  if (!object) return html`<h1>${name}</h1>${state === "live" ? html`<${Empty}>There is no ${kind.kind} ${name} (any more).<//>` : html`<${Loading} />`}`;
+  if (!object) return html`<h1>${name}</h1>${state === "live" ? html`<${Empty}>There is no ${kind.kind} ${name} (any more).<//>
+    <${OrphanedDraft} kind=${kind} namespace=${namespace} name=${name} />` : html`<${Loading} />`}`;
   const about = aboutOf(kind);
   const judged = about.judge?.(object);
   const tabs = [["", "Summary"], mayLogs && ["logs", "Logs"], mayShell && ["shell", "Terminal"], ["yaml", "YAML"], ["events", "Events"], timed && ["timeline", "Timeline"]];

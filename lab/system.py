@@ -100,6 +100,8 @@ PACKAGES: dict[str, dict[str, str]] = {
         "debugfs": "e2fsprogs",
         "rsync": "rsync",
     },
+    # For tests/vm/cluster.py: the machines' disks, and their clock, which is C.
+    "vm-cluster": {"nbdkit": "nbdkit", "gcc": "gcc libc6-dev"},
     # For tests/vm/arm64.sh.
     "arm64": {"qemu-system-aarch64": "qemu-system-arm", "mmdebstrap": "mmdebstrap", "mkfs.ext4": "e2fsprogs"},
     # For tests/lab/guides, beyond what a lab needs.

@@ -42,10 +42,10 @@ def add_clients(host: Host) -> None:
         shutil.copy(program, target)
 
 
-def checkout(folder: Path) -> Path:
-    """A copy of this checkout. A build regenerates kybern/pb, which other tests may be importing."""
+def checkout(folder: Path, source: Path = ROOT) -> Path:
+    """A copy of a checkout. A build regenerates kybern/pb, which other tests may be importing."""
     left_out = [f"--exclude-from={ROOT}/.gitignore", "--exclude=/.git", "--exclude=/tests"]
-    subprocess.run(["rsync", "--archive", *left_out, f"{ROOT}/", folder], check=True)
+    subprocess.run(["rsync", "--archive", *left_out, f"{source}/", folder], check=True)
     return folder
 
 

@@ -173,7 +173,7 @@ class System:
 @contextlib.contextmanager
 def installed(suite: str) -> Iterator[System]:
     """A temporary x86-64 system on which `install.sh --node` has run. Its files below /usr and /opt are hard links."""
-    kept = System(kybern_home() / "vm/systems" / suite, suite)
+    kept = _kept(suite)
     kept.root.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=kept.root.parent) as copy:
         with kept.root.with_suffix(".lock").open("w") as lock:
@@ -186,6 +186,20 @@ def installed(suite: str) -> Iterator[System]:
                 run("cp", "--archive", *(["--link"] if entry.name in ("usr", "opt") else []), entry, copy)
         Path(copy).chmod(0o755)
         yield System(Path(copy), suite)
+
+
+def write_bytecode(suite: str, wheel: Path, archive: Path) -> None:
+    """Compile a wheel with the Python of a system that was `installed`. The tar file is for /opt/kybern/lib/*/*."""
+    system = _kept(suite)
+    with tempfile.TemporaryDirectory(dir=system.root / "tmp") as folder:
+        shutil.unpack_archive(wheel, folder, "zip")
+        system(f"cd /tmp/{Path(folder).name}; python3 -m compileall -q --invalidation-mode checked-hash .")
+        caches = [path.relative_to(folder) for path in Path(folder).glob("*/**/__pycache__")]
+        run("tar", "-cf", archive, "-C", folder, *(path for path in caches if not path.parts[0].endswith(".data")))
+
+
+def _kept(suite: str) -> System:
+    return System(kybern_home() / "vm/systems" / suite, suite)
 
 
 def _bootstrap(system: System) -> None:

@@ -37,38 +37,48 @@ TIMEOUT = 1800.0
 _POLL_INTERVAL = 3.0
 _MEMORY_MIB = 3072
 _SWAP_BYTES = 1 << 30
-_ETH0 = f"[Match]\nName=eth0\n[Network]\nAddress={ADDRESS}/24\nGateway={NEIGHBOUR}"
-_NETWORK = f"""ip link set lo up
-ip tuntap add tap0 mode tap
-ip link set tap0 up
-ip address add {NEIGHBOUR}/24 dev tap0
-ip address add {VISITOR}/32 dev lo
-ip route add {ADDRESS} dev tap0 src {VISITOR}
-"""
 
 
 class Machine:
-    """An emulated machine with the host name `vm`. Making this object changes nothing."""
+    """An emulated machine. Making this object changes nothing. Machines of one `name` share a folder and a network."""
+
+    host_name = HOST_NAME
+    address = ADDRESS
+    timeout = TIMEOUT
+    _FSTAB = "/dev/vdb none swap sw 0 0"
 
     def __init__(self, name: str, suite: str, memory_mib: int = 0, disk_speed: qemu.DiskSpeed | None = None) -> None:
         self._memory_mib = memory_mib or _MEMORY_MIB
         self._disk_speed = disk_speed
         self.suite = suite
         self.folder = kybern_home() / "vm/machines" / name
-        self.console = self.folder / "console"
+        # The files of this machine alone.
+        self.files = self.folder / self.host_name
+        self.console = self.files / "console"
         self.kubeconfig = self.folder / "kubeconfig"
         self._namespace = f"kybern-vm-{name}"
         # The paths of sockets must be short.
-        self._run_folder = Path("/run") / self._namespace
+        self._run_folder = Path("/run") / self._namespace / self.host_name
 
     def plug_in(self) -> None:
-        """Make the folder and the network. Outside the machine, `ssh vm` will log in as root."""
-        (self.folder / "bin").mkdir(parents=True)
-        self._run_folder.mkdir(mode=0o700)
-        run("ip", "netns", "add", self._namespace)
-        self.outside(_NETWORK)
+        """Make the folder and the network. Outside the machine, `ssh` with its host name will log in as root."""
+        self.files.mkdir(parents=True, exist_ok=True)
+        self._run_folder.mkdir(mode=0o700, parents=True)
+        if not (self.folder / "bin").exists():
+            self._set_up_client()
+        with (self.folder / "ssh_config").open("a") as config:
+            config.write(f"Host {self.host_name}\nHostName {self.address}\n")
+        if not (NETNS / self._namespace).exists():
+            run("ip", "netns", "add", self._namespace)
+            self.outside(f"ip link set lo up; ip address add {VISITOR}/32 dev lo")
+        self.outside(f"""ip tuntap add {self.host_name} mode tap
+            ip link set {self.host_name} up
+            ip address add {NEIGHBOUR}/24 dev {self.host_name} noprefixroute
+            ip route add {self.address} dev {self.host_name} src {VISITOR}""")
+
+    def _set_up_client(self) -> None:
+        (self.folder / "bin").mkdir()
         settings = {
-            "HostName": ADDRESS,
             "User": "root",
             "IdentityFile": make_key(self.folder),
             "IdentityAgent": "none",
@@ -87,21 +97,22 @@ class Machine:
 
     def write_disks(self, system: System) -> None:
         """Set a system up as a provider would, and make it the machine's disk."""
+        eth0 = f"[Match]\nName=eth0\n[Network]\nAddress={self.address}/24\nGateway={NEIGHBOUR}"
         files = {
-            "etc/hostname": HOST_NAME,
-            "etc/hosts": f"127.0.0.1 localhost\n127.0.1.1 {HOST_NAME}",
+            "etc/hostname": self.host_name,
+            "etc/hosts": f"127.0.0.1 localhost\n127.0.1.1 {self.host_name}",
             "etc/resolv.conf": "",
             "etc/machine-id": uuid.uuid4().hex,
-            "etc/fstab": "/dev/vdb none swap sw 0 0",
-            "etc/systemd/network/eth0.network": _ETH0,
+            "etc/fstab": self._FSTAB,
+            "etc/systemd/network/eth0.network": eth0,
             "root/.ssh/authorized_keys": (self.folder / "id_ed25519.pub").read_text(),
         }
         for path, text in files.items():
             system.write(path, f"{text}\n")
         # The files .updated spare the first boot the rebuilding of caches that are current.
         system("systemctl --quiet enable systemd-networkd; touch /etc/.updated /var/.updated")
-        system.write_disk(self.folder / "disk", self.folder / "initrd")
-        swap = self.folder / "swap"
+        system.write_disk(self.files / "disk", self.files / "initrd")
+        swap = self.files / "swap"
         swap.touch(mode=0o600)
         os.truncate(swap, _SWAP_BYTES)
         run("mkswap", "--quiet", swap)
@@ -111,21 +122,23 @@ class Machine:
         if self._pid() is None:
             hardware = qemu.Hardware(
                 kernel=kernels.fetch(self.suite),
-                initrd=self.folder / "initrd",
+                initrd=self.files / "initrd",
                 console=self.console,
                 memory_mib=self._memory_mib,
                 disk_speed=self._disk_speed,
-                disks=(self.folder / "disk", self.folder / "swap"),
-                tap="tap0",
+                disks=(self.files / "disk", self.files / "swap"),
+                tap=self.host_name,
                 kernel_options=("quiet", "loglevel=5"),
                 counts_instructions=True,
             )
             monitor = f"unix:{self._run_folder}/monitor,server,nowait"
-            options = ("-daemonize", "-pidfile", f"{self._run_folder}/pid", "-monitor", monitor)
-            run(*self.in_network(*hardware.command(), *options))
+            self._start(hardware, "-pidfile", f"{self._run_folder}/pid", "-monitor", monitor)
         else:
             self._tell_qemu("cont")
         self.wait_outside(self._ssh("true"))
+
+    def _start(self, hardware: qemu.Hardware, *options: str) -> None:
+        run(*self.in_network(*hardware.command(), "-daemonize", *options))
 
     def pause(self) -> None:
         """Stop the processor and the clock, so that a machine that is kept costs no CPU time."""
@@ -134,8 +147,8 @@ class Machine:
 
     def wait_until_off(self) -> None:
         """Wait until the machine has shut down, be it for a reboot."""
-        eventually(lambda: self._pid() is None, "the machine has shut down", timeout=TIMEOUT, interval=1)
-        self.try_outside(f"ssh -S {self._run_folder}/ssh -O exit {HOST_NAME}")
+        eventually(lambda: self._pid() is None, "the machine has shut down", timeout=self.timeout, interval=1)
+        self.try_outside(f"ssh -S {self._run_folder}/ssh -O exit {self.host_name}")
 
     def remove(self) -> None:
         """End all processes in the machine's namespace, and delete the namespace and the files."""
@@ -144,7 +157,7 @@ class Machine:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(int(pid), signal.SIGKILL)
             run("ip", "netns", "delete", self._namespace)
-        for folder in (self.folder, self._run_folder):
+        for folder in (self.folder, self._run_folder.parent):
             shutil.rmtree(folder, ignore_errors=True)
 
     def __call__(self, script: str) -> str:
@@ -161,7 +174,7 @@ class Machine:
 
     def read_disk(self, path: str) -> str:
         """A file of a machine that is off."""
-        return self.outside(f"debugfs -R 'cat {path}' disk")
+        return self.outside(f"debugfs -R 'cat {path}' {self.host_name}/disk")
 
     def last_messages(self) -> str:
         """The ends of the console, of the logs beside the machine and, if the machine answers, of its journal."""
@@ -187,7 +200,7 @@ class Machine:
     def try_outside(self, script: str) -> subprocess.CompletedProcess[str]:
         """Run a script beside the machine."""
         command = self.in_network("bash", "-ec", script)
-        return subprocess.run(command, input="", capture_output=True, text=True, check=False, timeout=TIMEOUT)
+        return subprocess.run(command, input="", capture_output=True, text=True, check=False, timeout=self.timeout)
 
     def outside(self, script: str) -> str:
         """The output of a script beside the machine, which must succeed."""
@@ -197,7 +210,7 @@ class Machine:
 
     def wait_outside(self, check: str) -> str:
         """Wait until a shell condition holds beside the running machine, and return its output."""
-        deadline = time.monotonic() + TIMEOUT
+        deadline = time.monotonic() + self.timeout
         while (result := self.try_outside(check)).returncode != 0:
             assert self._pid() is not None, f"the machine is off:\n{self.console.read_text(errors='replace')[-3000:]}"
             assert time.monotonic() < deadline, f"{check}\n{result.stdout[-3000:]}{result.stderr[-3000:]}"
@@ -206,12 +219,13 @@ class Machine:
 
     def _ssh(self, script: str) -> str:
         options = ("-S", f"{self._run_folder}/ssh", "-oControlMaster=auto", "-oControlPersist=yes")
-        return shlex.join(["ssh", *options, HOST_NAME, f"set -e; {script}"])
+        return shlex.join(["ssh", *options, self.host_name, f"set -e; {script}"])
 
-    def _pid(self) -> int | None:
-        """QEMU's process, if it runs."""
-        with contextlib.suppress(OSError):
-            pid = int((self._run_folder / "pid").read_text())
+    def _pid(self, file: str = "pid") -> int | None:
+        """QEMU's process, or that of another file, if it runs."""
+        # The file is empty while the process is writing it.
+        with contextlib.suppress(OSError, ValueError):
+            pid = int((self._run_folder / file).read_text())
             if self._namespace in Path(f"/proc/{pid}/cmdline").read_text():
                 return pid
         return None

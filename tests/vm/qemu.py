@@ -54,7 +54,7 @@ class Hardware:
     # The file to which the serial console is appended.
     console: Path
     memory_mib: int
-    # Raw images, which become /dev/vda, /dev/vdb and so on.
+    # Raw images or the sockets of NBD servers, which become /dev/vda, /dev/vdb and so on. Only a server gets flushes.
     disks: Sequence[Path]
     disk_speed: DiskSpeed | None = None
     # The tap device behind eth0. Without one, the machine has no network.
@@ -78,7 +78,8 @@ class Hardware:
         if speed := self.disk_speed:
             throttle = f",group=disks,bps={speed.bytes_per_second},iops={speed.operations_per_second}"
         for disk in self.disks:
-            words += ["-drive", f"file={disk},format=raw,if=virtio,cache=unsafe{throttle}"]
+            source = f"nbd:unix:{disk},cache=writeback" if disk.is_socket() else f"{disk},cache=unsafe"
+            words += ["-drive", f"file={source},format=raw,if=virtio{throttle}"]
         if self.tap:
             words += ["-netdev", f"tap,id=net,ifname={self.tap},script=no,downscript=no"]
             words += ["-device", f"virtio-net-pci,netdev=net,romfile=,mac={self.mac}"]

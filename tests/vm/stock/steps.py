@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Sequence
 from importlib import metadata
 from pathlib import Path
+from typing import TypeVar
 
 from cli.cluster.fleet.upgrades import package
 from kybern.formats.image_archive import config_of, image_archive
@@ -19,6 +20,7 @@ from tests.manual import session
 from tests.vm import debian, kernels
 from tests.vm.machine import ADDRESS, HOST_NAME, NEIGHBOUR, VISITOR, Machine
 
+T = TypeVar("T")
 Step = Callable[[Machine], None]
 
 _MANIFESTS = shlex.quote(str(Path(__file__).parent))
@@ -33,16 +35,21 @@ _ENDINGS = ["hook begins", "hook ends", "web gets SIGTERM", "web exits", "critic
 
 def run_steps(machine: Machine, steps: Sequence[Step]) -> None:
     """Run the steps that have not passed on this machine yet."""
-    record = machine.folder / "passed"
-    passed = record.read_text().split() if record.exists() else []
-    if passed:
+    if (machine.folder / "passed").exists():
         machine.power_on()
     else:
         machine.remove()
         machine.plug_in()
+    run_remaining(machine, machine.folder, steps)
+
+
+def run_remaining(subject: T, folder: Path, steps: Sequence[Callable[[T], None]]) -> None:
+    """Run the steps that the folder's file `passed` does not list, and add them to it."""
+    record = folder / "passed"
+    passed = record.read_text().split() if record.exists() else []
     for step in (step for step in steps if step.__name__ not in passed):
         print(f"==> {time.strftime('%X')} {step.__name__.replace('_', ' ')}", flush=True)
-        step(machine)
+        step(subject)
         with record.open("a") as file:
             print(step.__name__, file=file)
 
@@ -53,7 +60,7 @@ def build_server(machine: Machine) -> None:
         system.install_packages("firewalld")
         system("systemctl --quiet disable firewalld")
         system.download_packages(*_RUNTIME_PACKAGES)
-        _prepare_for_cluster_up(machine, system)
+        prepare_for_cluster_up(machine, system)
         machine.write_disks(system)
     machine.power_on()
 
@@ -66,14 +73,14 @@ def build_fresh_server(machine: Machine, release: str = "") -> None:
     with debian.installed(machine.suite) as system:
         if release:
             system.offer_release(release)
-        _prepare_for_cluster_up(machine, system)
+        prepare_for_cluster_up(machine, system)
         system(f"apt-get -qq purge {' '.join(_RUNTIME_PACKAGES)} '^docker-cli$' >/dev/null; rm -rf /etc/docker")
         system.offer_only(*_RUNTIME_PACKAGES, *(["docker-cli", "crun"] if machine.suite == kernels.DEBIAN_13 else []))
         machine.write_disks(system)
     machine.power_on()
 
 
-def _prepare_for_cluster_up(machine: Machine, system: debian.System) -> None:
+def prepare_for_cluster_up(machine: Machine, system: debian.System) -> None:
     # `cluster up` then finds its own wheel installed, and compiles nothing on the emulated processor.
     (source,) = (system.root / debian.WHEELS).glob("kybern-*.whl")
     shutil.copy(install_client(machine, source), system.root / debian.WHEELS)

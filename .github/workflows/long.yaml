@@ -73,6 +73,7 @@ jobs:
           - replication-faults
           - replication-kernels
           - replication-guide
+          - replication-stock
           - conformance
           - newest
           - stock

@@ -439,6 +439,13 @@ SUITES = (
         purposes=_LAB_WITH_TOOLS,
     ),
     Suite(
+        "replication-stock",
+        "PostgreSQL behind a site on three stock machines, under faults such as power cuts that lose unflushed writes",
+        full="python -m tests.fault.replication.stock --faults 60",
+        smallest="python -m tests.fault.replication.stock --faults 2 --first upgrade power --seed 1",
+        purposes=(*_LAB_WITH_TOOLS, "vm", "vm-cluster"),
+    ),
+    Suite(
         "conformance",
         "Kubernetes' own end-to-end suite, which is built first, on both runtimes",
         full=_on_both_runtimes("python -m tests.e2e"),

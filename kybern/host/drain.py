@@ -16,7 +16,7 @@ from kybern.api.helpers.volume_binding import StorageObject, claim_key
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.records import record_json, replication
 from kybern.api.records.nodes.reboots import DRAIN, LEAVE_SECONDS, Turn
-from kybern.api.types import Node, Object, Pod, decode
+from kybern.api.types import Node, Pod, decode
 from kybern.api.types.pods import MIRROR
 from kybern.client.interface import Client
 from kybern.errors import UserError
@@ -25,6 +25,10 @@ from kybern.errors import UserError
 DRAIN_TIMEOUT = 300.0
 _ANSWER_TIMEOUT = 60.0
 _RETRY_INTERVAL = 1.0
+
+
+class StuckError(UserError):
+    """Pods do not leave a node, which stays cordoned."""
 
 
 def should_evict(pod: Pod) -> bool:
@@ -61,7 +65,8 @@ async def evict(client: Client, node: str, report: Callable[[str], object]) -> i
     """Have the masters evict a cordoned node's pods, and wait until they are gone; returns their number.
 
     Raises:
-        UserError: when some are left, and none has gone for `DRAIN_TIMEOUT` seconds.
+        StuckError: when some are left, and none has gone for `DRAIN_TIMEOUT` seconds.
+        UserError: when somebody uncordons the node.
     """
     time = asyncio.get_running_loop().time
     first: set[str] | None = None
@@ -93,7 +98,7 @@ async def evict(client: Client, node: str, report: Callable[[str], object]) -> i
                     report(f"warning: {node} is drained, but {note}")
                     return len(first)
                 pods_left = ", ".join(sorted(f"pod {pod.key}" for pod in left.values())) or "the API"
-                raise UserError(f"{node} is not drained after {DRAIN_TIMEOUT:.0f} s, because of {pods_left}")
+                raise StuckError(f"{node} is not drained after {DRAIN_TIMEOUT:.0f} s, because of {pods_left}")
             await asyncio.sleep(_RETRY_INTERVAL)
     finally:
         # The masters stop with the command, also after Ctrl-C. Otherwise they do once the node is uncordoned.
@@ -105,8 +110,11 @@ async def evict(client: Client, node: str, report: Callable[[str], object]) -> i
 async def _follow(client: Client, node: str, *, asks: bool) -> tuple[Turn, dict[str, Pod]]:
     """How far the drain is, and by UID the pods that it has to evict. Asks for the drain if the Node does not."""
     listed = (decode(item, Pod) for item in (await client.list(resources.PODS, fields=f"spec.nodeName={node}")).items)
-    annotations = decode(await client.get(resources.NODES, node), Object).metadata.annotations
-    if asks or (turn := record_json.decode(annotations.get(DRAIN), Turn)) is None:
+    current = decode(await client.get(resources.NODES, node), Node)
+    if not current.spec.unschedulable:
+        # The masters have stopped. Their silence must not be taken for the lack of a leader, which evicts all pods.
+        raise UserError(f"{node} has been uncordoned, so the drain has stopped")
+    if asks or (turn := record_json.decode(current.metadata.annotations.get(DRAIN), Turn)) is None:
         turn = Turn()
         await client.patch(resources.NODES, node, {"metadata": {"annotations": {DRAIN: record_json.encode(turn)}}})
     return turn, {pod.uid: pod for pod in listed if should_evict(pod)}

@@ -91,7 +91,7 @@ async def drain_node(node: NodeConfig, doomed: Sequence[Path], report: Report, *
             cordoned = await drain.cordon(client, node.name)
             try:
                 evicted = await drain.evict(client, node.name, report)
-            except UserError as error:
+            except drain.StuckError as error:
                 raise UserError(f"{error}; it stays cordoned", "--no-drain stops the pods regardless") from error
             # The check is repeated, because a volume's other copy may have failed during the drain.
             await require_other_copies(client)

@@ -102,6 +102,21 @@ def test_an_interrupted_drain_evicts_no_further_pod() -> None:
     run_virtual(main())
 
 
+def test_uncordoning_a_node_stops_its_drain() -> None:
+    async def main() -> None:
+        async with serving() as world, world.reign("m1"):
+            await crowded(world)
+            draining = asyncio.create_task(drain.evict(world.client, "n1", lambda _: None))
+            while len(serving_nodes(world)) == 2:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            await drain.cordon(world.client, "n1", on=False)
+            with pytest.raises(UserError, match="n1 has been uncordoned"):
+                await draining
+            assert "n1" in serving_nodes(world)
+
+    run_virtual(main())
+
+
 def test_a_node_is_drained_beside_masters_that_drain_no_node() -> None:
     async def main() -> None:
         async with serving() as world, world.reign("m1", ControllersConfig(disabled=["drain-controller"])):

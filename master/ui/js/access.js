@@ -10,6 +10,11 @@ export function allowed(verb, kind, { namespace = "", name = "", subresource = "
   return review({ resourceAttributes: { verb, group: kind.group, resource: kind.plural, subresource, namespace, name } });
 }
 
+/** Whether the user may get a path that is no object's. */
+export function allowedPath(path) {
+  return review({ nonResourceAttributes: { verb: "get", path } });
+}
+
 function review(spec) {
   const key = JSON.stringify(spec);
   if (!answers.has(key)) {
@@ -30,12 +35,12 @@ export function useAllowed(verb, kind, about = {}) {
   return useReview(kind && (() => allowed(verb, kind, about)), [verb, kind?.id, about.namespace, about.name, about.subresource].join(" "));
 }
 
-/** Whether the user may get a path that is no object's. */
 export function useAllowedPath(path) {
-  return useReview(path && (() => review({ nonResourceAttributes: { verb: "get", path } })), path);
+  return useReview(path && (() => allowedPath(path)), path);
 }
 
-function useReview(ask, key) {
+/** The answer of `ask`, a function that asks about rights; undefined until it has answered for this `key`. */
+export function useReview(ask, key) {
   const [answer, setAnswer] = useState({});
   useEffect(() => {
     let asked = true;

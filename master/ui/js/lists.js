@@ -43,7 +43,8 @@ class LiveList {
       this.error.value = null;
       this.tries = 0;
       this.watch();
-    } catch (error) {
+      // Figures such as those of metrics.k8s.io cannot be watched.
+      if (this.kind.verbs.includes("watch")) this.watch();
       if (error.name === "AbortError") return;
       this.error.value = error;
       this.state.value = "broken";

@@ -4,17 +4,18 @@ import { signal } from "../vendor/preact.js";
 // The namespace of addresses that name none, for a user who may not see all namespaces.
 let home = "";
 
-export const route = signal(read());
-addEventListener("hashchange", () => (route.value = read()));
+export const route = signal(parse());
+addEventListener("hashchange", () => (route.value = parse()));
 
-function read() {
-  const [path, query = ""] = location.hash.replace(/^#\/?/, "").split("?");
+/** The path and the query of an address. */
+export function parse(address = location.hash) {
+  const [path, query = ""] = address.replace(/^#\/?/, "").split("?");
   return { path: path.split("/").filter(Boolean).map(decode), query: { ns: home, ...Object.fromEntries(new URLSearchParams(query)) } };
 }
 
 export function setHome(namespace) {
   home = namespace;
-  route.value = read();
+  route.value = parse();
 }
 
 function decode(part) {
@@ -48,5 +49,5 @@ export function go(address) {
 /** Change the query of where the user is, without a step in the browser's history. */
 export function refine(change) {
   history.replaceState(null, "", link(route.value.path, { ...route.value.query, ...change }));
-  route.value = read();
+  route.value = parse();
 }

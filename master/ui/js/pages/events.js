@@ -6,6 +6,7 @@ import { useList } from "../lists.js";
 import { ListBar } from "../parts/bar.js";
 import { Age, Badge, ListNote } from "../parts/basics.js";
 import { Grid } from "../parts/grid.js";
+import { Link } from "../parts/link.js";
 import { linkTo, route } from "../route.js";
 
 /** Events as rows; `about` narrows them to one object. */
@@ -45,7 +46,7 @@ const COLUMNS = [
 
 function Subject({ of, text }) {
   const kind = of.apiVersion && kindOf(of);
-  return kind ? html`<a href=${linkTo(kind, of.namespace === "default" && !kind.namespaced ? "" : of.namespace, of.name)}>${text}</a>` : text;
+  return kind ? html`<${Link} to=${linkTo(kind, of.namespace === "default" && !kind.namespaced ? "" : of.namespace, of.name)}>${text}<//>` : text;
 }
 
 export function EventTable({ rows, fill, about, empty, list }) {

@@ -8,6 +8,7 @@ import { byVerdict, judgeClaim, judgeNode, judgePod, judgeServices, speaksFor } 
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
 import { Age, Badge, Card, isRefused, ListsNote, Note } from "../parts/basics.js";
+import { Link } from "../parts/link.js";
 import { link, linkTo, linkToList, route } from "../route.js";
 import { MAX_MEASURED, useUse } from "../use.js";
 import { useVerdicts } from "../verdicts.js";
@@ -83,7 +84,7 @@ export function Overview() {
     ${!waiting && pending.length > 0 && html`<${Card} title="In progress" wide><${Problems} of=${pending} /><//>`}
     <${Applications} summary=${summary} verdicts=${verdicts} use=${use} />
     <${ControlPlane} components=${cluster} />
-    <${Card} title="Latest warnings" wide more=${html`<a href=${link(["events"])}>All events</a>`}>
+    <${Card} title="Latest warnings" wide more=${html`<${Link} to=${link(["events"])}>All events<//>`}>
       <${EventTable} list=${events.list} rows=${latest(warnings)} empty="No warnings." />
     <//>`;
 }
@@ -199,7 +200,7 @@ function Problems({ of }) {
   return html`<ul class="problems">
     ${of.slice(0, MAX_SHOWN).map((row) => html`<li key=${row.uid}>
       <${Badge} ...${row.judged} />
-      <span><a href=${linkTo(row.kind, row.namespace, row.name)}>${row.name}</a>
+      <span><${Link} to=${linkTo(row.kind, row.namespace, row.name)}>${row.name}<//>
         <span class="small"> ${row.object?.kind ?? "Pod"}${row.namespace && ` in ${row.namespace}`}, <${Age} time=${row.created} /></span>
         <${Cause} answer=${row.answer} known=${row.judged.why} /></span>
     </li>`)}

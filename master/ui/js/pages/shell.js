@@ -6,9 +6,10 @@ import { useList } from "../lists.js";
 import { Note, Sayings } from "../parts/basics.js";
 import { Dialogs } from "../parts/dialog.js";
 import { nextColours } from "../parts/screen.js";
+import { useMaySee } from "../parts/link.js";
 import { link, refine, route } from "../route.js";
 import { logOut, ownNamespaces, user } from "../session.js";
-import { useAllowed, useAllowedPath } from "../access.js";
+import { useAllowed } from "../access.js";
 import { Deferred } from "./deferred.js";
 import { Events } from "./events.js";
 import { useKeys } from "./keys.js";
@@ -24,7 +25,6 @@ const MENU = [
   ["Infrastructure", ["nodes", "namespaces"]],
 ];
 const NAMES = { persistentvolumeclaims: "Volume claims", persistentvolumes: "Volumes" };
-const EVERY_KIND = { id: "*", group: "*", plural: "*" };
 const PAGES = { data: "Data", cluster: "Cluster", alerts: "Alerts", checklist: "Checklist" };
 // Outlines on a square of 16 units, by page.
 const ICONS = {
@@ -99,15 +99,13 @@ function Place({ path: [page = "", id, namespace, name] }) {
 }
 
 function Menu({ place }) {
-  // One question spares an administrator a question for each entry.
-  const seesAll = useAllowed("*", EVERY_KIND);
-  const item = (path, name, needs) => html`<${Entry} key=${path.join()} place=${place} path=${path} name=${name} needs=${needs} seesAll=${seesAll} />`;
-  const kindItem = (kind) => item(["list", kind.id], NAMES[kind.id] ?? spaced(title(kind)), kind.id);
+  const item = (path, name) => html`<${Entry} key=${path.join()} place=${place} path=${path} name=${name} />`;
+  const kindItem = (kind) => item(["list", kind.id], NAMES[kind.id] ?? spaced(title(kind)));
   return html`<nav id="menu" class=${menuOpen.value ? "open" : ""} aria-label="Pages">
     <ul class="first">
-      ${item([], "Overview")}${item(["data"], "Data", "persistentvolumeclaims")}${item(["cluster"], "Cluster", "nodes")}
-      ${item(["alerts"], "Alerts", "/kybern/v1/alerts")}${item(["checklist"], "Checklist", "nodes")}
-      ${item(["workloads"], "Workloads", "deployments.apps")}${item(["events"], "Events", "events")}
+      ${item([], "Overview")}${item(["data"], "Data")}${item(["cluster"], "Cluster")}
+      ${item(["alerts"], "Alerts")}${item(["checklist"], "Checklist")}
+      ${item(["workloads"], "Workloads")}${item(["events"], "Events")}
     </ul>
     ${MENU.map(([heading, ids]) => html`<div key=${heading}>
       <h2>${heading}</h2>
@@ -118,13 +116,8 @@ function Menu({ place }) {
   </nav>`;
 }
 
-/** `needs` is the id of a kind that the user must be allowed to list, or a path that the user must be allowed to get. */
-function Entry({ place, path, name, needs, seesAll }) {
-  const asked = seesAll === false && needs;
-  const kind = byId.value.get(asked);
-  const mayList = useAllowed("list", kind, { namespace: kind?.namespaced ? route.value.query.ns : "" });
-  const mayGet = useAllowedPath(!kind && asked);
-  if (needs && !(seesAll || mayList || mayGet)) return null;
+function Entry({ place, path, name }) {
+  if (!useMaySee(link(path))) return null;
   const own = path.join("/");
   const isCurrent = place === own || place.startsWith(own ? `show/${path[1]}/` : "application/");
   return html`<li><a href=${link(path)} aria-current=${isCurrent ? "page" : undefined}>

@@ -3,6 +3,7 @@ import { html } from "../../vendor/preact.js";
 import { TONES } from "../health.js";
 import { byId, kinds } from "../kinds.js";
 import { Badge, say } from "../parts/basics.js";
+import { Link } from "../parts/link.js";
 import { linkTo } from "../route.js";
 import { WHY, useStory } from "../stories.js";
 
@@ -16,7 +17,7 @@ export function Why(about) {
   return html`<section class="card explained" aria-label="Why">
     <h2>Why</h2><${Finding} of=${told.finding} />
     ${told.others.map((other, index) => html`<${Finding} key=${index} of=${other} />`)}
-    ${told.chain.length > 1 && html`<ol class="chain">${told.chain.map((link, index) => html`<${Link} key=${index} of=${link} />`)}</ol>`}
+    ${told.chain.length > 1 && html`<ol class="chain">${told.chain.map((link, index) => html`<${Step} key=${index} of=${link} />`)}</ol>`}
     ${told.unseen.length > 0 && html`<p class="small">Not seen: ${told.unseen.join("; ")}</p>`}
   </section>`;
 }
@@ -41,7 +42,7 @@ export function NextStep({ of: next }) {
       <button class="quiet" onClick=${() => navigator.clipboard?.writeText(next.command).then(() => say("Copied."))}>Copy</button>`}</p>`;
 }
 
-function Link({ of: { object, state, says } }) {
+function Step({ of: { object, state, says } }) {
   return html`<li><${Badge} tone=${TONES[state]} word=${state} /><span><${ObjectLink} of=${object} /> ${says}</span></li>`;
 }
 
@@ -49,5 +50,5 @@ function Link({ of: { object, state, says } }) {
 export function ObjectLink({ of: object }) {
   const kind = byId.value.get(`${object.kind.toLowerCase()}s`) ?? kinds.value.find((one) => one.kind === object.kind);
   const name = object.name === object.kind.toLowerCase() && !kind ? `The ${object.name}` : `${object.kind} ${object.name}`;
-  return kind ? html`<a href=${linkTo(kind, object.namespace, object.name)}>${name}</a>` : name;
+  return kind ? html`<${Link} to=${linkTo(kind, object.namespace, object.name)}>${name}<//>` : name;
 }

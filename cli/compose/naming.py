@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 from cli.compose.errors import ComposeError
 from kybern.api.records.compose import docker_network, like_docker
+from kybern.api.records.compose.deploys import history_name
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 
 PROJECT = LABEL_COMPOSE_PROJECT
@@ -63,4 +64,4 @@ def labels_of(names: Iterable[str], kind: str) -> dict[str, str]:
 
 def history_secret(project: str, part: str) -> tuple[str, str]:
     """Return the kind and name of one of the Secrets with a project's history."""
-    return "Secret", f"compose.{project}.{part}"
+    return "Secret", history_name(project, part)

@@ -43,12 +43,15 @@ class _Action(Frozen, tag_field="action", forbid_unknown_fields=True):
 class _RollBack(_Action, tag="rollback"):
     namespace: _Name
     project: _Name
+    to: Annotated[int, msgspec.Meta(ge=1)] | None = None
 
     def command(self) -> Command:
         # As a word of its own, a project that is called `run` would be taken for that verb.
         where = (f"--project-name={self.project}", f"--namespace={self.namespace}")
         # Without --no-data, an apply looks for data in the Docker of the computer on which it runs.
         words = ("compose", *where, "up", "--rollback", "--wait", "--no-data")
+        if self.to is not None:
+            words = (*words, "--to", str(self.to))
         return Command(words, "patch", Target(resources.SECRETS, self.namespace), MAX_CPU_SECONDS)
 
 
@@ -103,10 +106,16 @@ class _Unsilence(_Action, tag="unsilence"):
         return Command(("alert", "unsilence", self.id), "update", _SETTINGS)
 
 
-_AnyAction = _RollBack | _BackUp | _Restore | _Undelete | _Silence | _Unsilence
+class Drain(_Action, tag="drain"):
+    """The one action that starts no process (`draining.py`)."""
+
+    node: _Name
 
 
-def command_of(body: bytes) -> Command:
+_AnyAction = _RollBack | _BackUp | _Restore | _Undelete | _Silence | _Unsilence | Drain
+
+
+def command_of(body: bytes) -> Command | Drain:
     """The command for the JSON body of a request.
 
     Raises:
@@ -116,4 +125,4 @@ def command_of(body: bytes) -> Command:
         action: _AnyAction = msgspec.json.decode(body, type=_AnyAction)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise errors.bad_request(f"the action is not valid: {str(error)[:300]}") from error
-    return action.command()
+    return action if isinstance(action, Drain) else action.command()

@@ -14,6 +14,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -21,10 +22,13 @@ from aiohttp import web
 from yarl import URL
 
 from kybern.api import errors
+from kybern.api.records.nodes.reboots import DRAIN
 from kybern.linux import memory_file
+from master.apiserver.local_client import LocalClient
 from master.apiserver.request_info import RequestInfo
 from master.interface import Handlers, Target, User
-from master.rest.actions.catalog import Command, command_of
+from master.rest.actions import draining
+from master.rest.actions.catalog import Command, Drain, command_of
 
 # Tenants share these slots. Administrators have as many of their own, because a tenant's hook can hold a slot for long.
 MAX_RUNNING = 4
@@ -37,6 +41,8 @@ _MAX_DATA_BYTES = 512 << 20
 _MAX_OUTPUT_BYTES = 1 << 20
 _SEND_TIMEOUT = 10.0
 _HEADERS = {"Content-Type": "application/jsonl", "Cache-Control": "no-store"}
+
+_Report = Callable[[str], Awaitable[None]]
 
 
 class ActionHandler:
@@ -59,6 +65,8 @@ class ActionHandler:
         if request.content_type != "application/json":
             raise errors.bad_request("the Content-Type must be application/json")
         command = command_of(body)
+        if isinstance(command, Drain):
+            return await self._drain(request, info, command.node)
         await self._handlers.permit(info.user, command.verb, command.target)
         line, namespace = shlex.join(["kybern", *command.words]), command.target.namespace
         scheme, _, token = request.headers.get("Authorization", "").partition(" ")
@@ -67,25 +75,17 @@ class ActionHandler:
         running = self._of_administrators if await self._may_everywhere(info.user, command) else self._of_tenants
         if len(running) >= MAX_RUNNING or (namespace and running.count(namespace) >= MAX_RUNNING_PER_NAMESPACE):
             raise errors.too_many_requests(f"Too many actions are running. Try again later, or run `{line}`.")
-        kubeconfig, response = self._kubeconfig(request, token.strip()), web.StreamResponse(headers=_HEADERS)
+        kubeconfig = self._kubeconfig(request, token.strip())
+        return await _stream(request, info, running, namespace, partial(_run, command, kubeconfig), line)
 
-        async def send(**record: object) -> None:
-            try:
-                async with asyncio.timeout(_SEND_TIMEOUT):
-                    await response.write(msgspec.json.encode(record) + b"\n")
-            except (ConnectionError, TimeoutError):
-                if request.transport is not None:
-                    request.transport.abort()
-
-        info.long_running = True
-        running.append(namespace)
-        try:
-            await response.prepare(request)
-            await send(command=line)
-            await send(succeeded=await _run(command, kubeconfig, lambda text: send(line=text)))
-        finally:
-            running.remove(namespace)
-        return response
+    async def _drain(self, request: web.BaseRequest, info: RequestInfo, node: str) -> web.StreamResponse:
+        # Its steps are no requests of their own, so the audit log has only this one.
+        info.annotations[DRAIN] = node
+        await draining.permit(self._handlers, info.user, node)
+        if len(self._of_administrators) >= MAX_RUNNING:
+            raise errors.too_many_requests("Too many actions are running. Try again later.")
+        work = partial(draining.run, LocalClient(self._handlers, info.user), node)
+        return await _stream(request, info, self._of_administrators, "", work)
 
     async def _may_everywhere(self, user: User, command: Command) -> bool:
         try:
@@ -112,6 +112,36 @@ class ActionHandler:
         return msgspec.json.encode(document)
 
 
+async def _stream(
+    request: web.BaseRequest,
+    info: RequestInfo,
+    running: list[str],
+    namespace: str,
+    work: Callable[[_Report], Awaitable[bool]],
+    command_line: str = "",
+) -> web.StreamResponse:
+    """Answer with the output of some work, which holds a slot in `running` meanwhile."""
+    response = web.StreamResponse(headers=_HEADERS)
+
+    async def send(**record: object) -> None:
+        try:
+            async with asyncio.timeout(_SEND_TIMEOUT):
+                await response.write(msgspec.json.encode(record) + b"\n")
+        except (ConnectionError, TimeoutError):
+            if request.transport is not None:
+                request.transport.abort()
+
+    info.long_running = True
+    running.append(namespace)
+    try:
+        await response.prepare(request)
+        await send(command=command_line)
+        await send(succeeded=await work(lambda text: send(line=text)))
+    finally:
+        running.remove(namespace)
+    return response
+
+
 async def _start(command: Command, kubeconfig: bytes) -> asyncio.subprocess.Process:
     setpriv, choom, prlimit = (shutil.which(name) or name for name in ("setpriv", "choom", "prlimit"))
     limits = [setpriv, "--pdeathsig", "INT", choom, "-n", "1000", "--", prlimit, f"--data={_MAX_DATA_BYTES}"]
@@ -133,7 +163,7 @@ async def _start(command: Command, kubeconfig: bytes) -> asyncio.subprocess.Proc
         )
 
 
-async def _run(command: Command, kubeconfig: bytes, report: Callable[[str], Awaitable[None]]) -> bool:
+async def _run(command: Command, kubeconfig: bytes, report: _Report) -> bool:
     """Run `kybern`, and return whether it has succeeded."""
     try:
         process = await _start(command, kubeconfig)

@@ -36,6 +36,7 @@ from master.rest.summaries.workloads import Workload
 _WORKLOADS = (DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, CRON_JOBS, JOBS)
 _WITH_OWN_PARAMETERS: Mapping[str, Callable[[Reader, Mapping[str, str], datetime], Awaitable[object]]] = {
     "deploys": deploys.answer,
+    "rollbacks": deploys.rollbacks,
     "stakes": stakes.answer,
 }
 

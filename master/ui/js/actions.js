@@ -5,10 +5,13 @@ import { byId, pathOf } from "./kinds.js";
 const MERGE = "application/merge-patch+json";
 const STRATEGIC = "application/strategic-merge-patch+json";
 const JSON_PATCH = "application/json-patch+json";
+// Without a name, the server would take the browser's "Mozilla" for the manager of the changed fields.
+const AS_DASHBOARD = { fieldManager: "kybern-dashboard" };
+export const HELM_RELEASE = "meta.helm.sh/release-name";
 const REVISION = "deployment.kubernetes.io/revision";
 
 function patch(kind, { metadata }, body, type = MERGE, subresource = "") {
-  return call(pathOf(kind, metadata.namespace, metadata.name, subresource), { method: "PATCH", body, type });
+  return call(pathOf(kind, metadata.namespace, metadata.name, subresource), { method: "PATCH", query: AS_DASHBOARD, body, type });
 }
 
 export function scale(kind, object, replicas) {
@@ -44,14 +47,14 @@ export function runNow(kind, cron) {
     apiVersion: "batch/v1",
     kind: "Job",
     metadata: {
-      ...spec.jobTemplate.metadata,
+      labels: spec.jobTemplate.metadata?.labels,
       generateName: `${metadata.name.slice(0, 40)}-manual-`,
       annotations: { ...spec.jobTemplate.metadata?.annotations, "cronjob.kubernetes.io/instantiate": "manual" },
       ownerReferences: [owner],
     },
     spec: spec.jobTemplate.spec,
   };
-  return call(pathOf(byId.value.get("jobs.batch"), metadata.namespace), { method: "POST", body: job });
+  return call(pathOf(byId.value.get("jobs.batch"), metadata.namespace), { method: "POST", query: AS_DASHBOARD, body: job });
 }
 
 /** The kind that keeps the earlier states of a rollout. */
@@ -59,7 +62,7 @@ export function revisionKind({ kind }) {
   return byId.value.get(kind === "Deployment" ? "replicasets.apps" : "controllerrevisions.apps");
 }
 
-/** Earlier states of a rollout, the latest first: {revision, name, created, images, claims, current, back()}. */
+/** Earlier states of a rollout, the latest first: {revision, name, created, template, images, claims, current, back()}. */
 export async function revisions(kind, object) {
   const deployed = object.kind === "Deployment";
   const labelSelector = selectorOf(object);
@@ -81,6 +84,7 @@ function ofReplicaSet(kind, deployment, { metadata, spec }) {
     revision: Number(metadata.annotations?.[REVISION] ?? 0),
     name: metadata.name,
     created: metadata.creationTimestamp,
+    template,
     images: template.spec.containers.map((one) => one.image),
     claims: claimsOf(template),
     back: () => changeTemplate(kind, deployment, [{ op: "replace", path: "/spec/template", value: template }], JSON_PATCH),
@@ -92,6 +96,7 @@ function ofRevision(kind, object, { metadata, revision, data }) {
     revision,
     name: metadata.name,
     created: metadata.creationTimestamp,
+    template: data?.spec?.template,
     images: (data?.spec?.template?.spec?.containers ?? []).map((one) => one.image),
     claims: claimsOf(data?.spec?.template),
     back: () => patch(kind, object, data, STRATEGIC),

@@ -1,22 +1,19 @@
 """The dashboard in Chromium, before a cluster with a Compose project, HTTPS, backups, alerts and a colleague."""
 
 import contextlib
-import shlex
 import tempfile
-from pathlib import Path
 
 import pytest
 from playwright.async_api import expect
 
 from kybern.client.kubeconfig import read_access
 from tests.fault.alerts.site import Inbox
-from tests.integration.ui.conftest import launched, windows_of
+from tests.lab.cluster.browser import TIMEOUT_MS, browsing, on_first_master
 from tests.lab.cluster.commands import kybern
 from tests.pebble import pebble_in
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
-TIMEOUT_MS = 180_000
 APPLICATION = "/application/Compose/wiki/wiki"
 CLAIM = "/show/persistentvolumeclaims/wiki/pages"
 SITES = "/list/ingresses.networking.k8s.io"
@@ -50,10 +47,6 @@ def in_web(cluster, script):
     return cluster.kubectl("exec", "-n", "wiki", "web-0", "--", "sh", "-c", script)
 
 
-def on_first_master(cluster):
-    return "ip", "netns", "exec", cluster.lab.names.namespace("m1")
-
-
 @contextlib.contextmanager
 def with_features(cluster, folder):
     lab = cluster.lab
@@ -74,18 +67,6 @@ def with_features(cluster, folder):
             kybern(cluster, "user", "add", "reader", "--role", "view", "--namespace", "wiki")
         stack.callback(cluster.kubectl, "delete", "serviceaccount", "reader", "-n", "kybern-users")
         yield
-
-
-@contextlib.asynccontextmanager
-async def browsing(cluster, folder: Path):
-    # Chromium drops its connections whenever a link comes or goes. In a master's network, other labs add none.
-    program = folder / "chromium"
-    program.write_text(f'#!/bin/sh\nexec {shlex.join(on_first_master(cluster))} chromium "$@"\n')
-    program.chmod(0o755)
-    expect.set_options(timeout=TIMEOUT_MS)
-    url, token = f"{cluster.servers()[0]}/ui/", kybern(cluster, "dashboard")[2]
-    async with launched(str(program)) as browser, windows_of(browser, url, token) as browse:
-        yield lambda *token, **options: browse(*token, reduced_motion="reduce", **options)
 
 
 async def press(scope, button, confirmation=""):
@@ -156,7 +137,7 @@ async def find_the_cause_and_roll_back(cluster, folder, window):
     apply(cluster, folder, "echo the theme is missing; exit 3")
     main = await open_application(window)
     await expect(main.get_by_role("region", name="Why")).to_contain_text("the theme is missing")
-    await press(main, "Roll back", "Roll back")
+    await press(main, "Roll back", "Roll back to 1")
     assert in_web(cluster, "wget -q -O- 127.0.0.1:8080") == "spoiled\n"
 
 

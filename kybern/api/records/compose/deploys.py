@@ -241,6 +241,21 @@ def name_for(project: str) -> str:
     return f"compose.{project}.deploys"
 
 
+def history_name(project: str, part: str) -> str:
+    """Return the name of one of the Secrets with the manifests of a project's deploys, `current` or `previous`."""
+    return f"compose.{project}.{part}"
+
+
+def kept_numbers(data: Mapping[str, bytes]) -> set[int]:
+    """Return the numbers of the deploys whose manifests such a Secret has. `cli/compose/cluster/history.py` writes it.
+
+    No manifest is unpacked, because a tenant can write them.
+    """
+    prefixes = (key.removesuffix("revision") for key, packed in data.items() if key.endswith("revision") and packed)
+    numbers = (_decoded(data.get(f"{prefix}number", b""), int) for prefix in prefixes)
+    return {number for number in numbers if number is not None and number > 0}
+
+
 def _decoded(text: str | bytes, kind: type[T]) -> T | None:
     try:
         return msgspec.json.decode(text, type=kind)

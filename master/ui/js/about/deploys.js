@@ -4,8 +4,9 @@ import { useAllowed } from "../access.js";
 import { useAnswer } from "../answers.js";
 import { byId } from "../kinds.js";
 import { Age, Answered, Badge, Card, Table } from "../parts/basics.js";
+import { Changes } from "../parts/summary.js";
 
-const MAX_CHANGES = 3;
+export const COLUMNS = ["Deploy", "When", "Who", "Commit", "Changes", "Result"];
 const RESULTS = {
   running: { tone: "busy", word: "Running" },
   applied: { word: "Applied", title: "Nobody has waited for the services to become healthy." },
@@ -19,19 +20,20 @@ export function Deploys({ namespace, project, version }) {
   const may = useAllowed("get", byId.value.get("configmaps"), { namespace });
   const answer = useAnswer("/kybern/v1/summaries/deploys", { namespace, project }, { may, version });
   return html`<${Card} title="Deploys"><${Answered} answer=${answer}>
-    ${({ items }) => html`<${Table} columns=${["Deploy", "When", "Who", "Commit", "Changes", "Result"]} rows=${items.map(cells)} empty="No deploy is recorded." />`}
+    ${({ items }) => html`<${Table} columns=${COLUMNS} rows=${items.map((one) => deployCells(one.number, one))} empty="No deploy is recorded." />`}
   <//><//>`;
 }
 
-function cells({ number, command, started, user, commit, changes = [], result }) {
-  const rest = changes.slice(MAX_CHANGES);
+/** A row for COLUMNS. Of a deploy that the journal no longer has, only the number is known. */
+export function deployCells(number, deploy) {
+  if (!deploy) return [number, ...COLUMNS.slice(1).map(() => "")];
+  const { command, started, user, commit, changes = [], result } = deploy;
   return [
     html`${number}<span class="why">${[command.verb, ...(command.arguments ?? [])].join(" ")}</span>`,
     html`<${Age} time=${started} /> ago`,
     user,
     commit,
-    html`<div>${changes.slice(0, MAX_CHANGES).map((line) => html`<div>${line}</div>`)}
-      ${rest.length > 0 && html`<details><summary>${rest.length} more</summary>${rest.join("; ")}</details>`}</div>`,
+    html`<${Changes} of=${changes} />`,
     html`<${Badge} ...${RESULTS[result]} />`,
   ];
 }

@@ -2,6 +2,7 @@
 import { html } from "../../vendor/preact.js";
 import { kindOf } from "../kinds.js";
 import { Age, Badge, Card, Facts } from "../parts/basics.js";
+import { Link } from "../parts/link.js";
 import { linkTo } from "../route.js";
 
 export function General({ object }) {
@@ -23,7 +24,7 @@ export function Metadata({ object: { metadata } }) {
 function Owner({ owner, namespace }) {
   const kind = kindOf(owner);
   const text = `${owner.kind} ${owner.name}`;
-  return kind ? html`<a href=${linkTo(kind, kind.namespaced ? namespace : "", owner.name)}>${text}</a>` : text;
+  return kind ? html`<${Link} to=${linkTo(kind, kind.namespaced ? namespace : "", owner.name)}>${text}<//>` : text;
 }
 
 // These hold JSON for programs. The tab YAML has them.

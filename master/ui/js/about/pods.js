@@ -6,6 +6,7 @@ import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
 import { Age, Badge, Card, Facts, ListNote } from "../parts/basics.js";
 import { Grid } from "../parts/grid.js";
+import { Link } from "../parts/link.js";
 import { linkTo } from "../route.js";
 import { Usage } from "./usage.js";
 import { Conditions, Metadata } from "./general.js";
@@ -41,7 +42,7 @@ export function PodSummary({ object }) {
     <${Card} title="Containers" wide><${Containers} pod=${object} /><//>
     <${Usage} kind="pods" namespace=${metadata.namespace} name=${metadata.name} />
     <${Card} title="Details"><${Facts} of=${[
-      ["Node", spec.nodeName && html`<a href=${linkTo("nodes", "", spec.nodeName)}>${spec.nodeName}</a>`],
+      ["Node", spec.nodeName && html`<${Link} to=${linkTo("nodes", "", spec.nodeName)}>${spec.nodeName}<//>`],
       ["Address", (status.podIPs ?? []).map((one) => one.ip).join(", ")],
       ["Service account", spec.serviceAccountName],
       ["Priority", spec.priorityClassName],
@@ -85,7 +86,7 @@ function Volumes({ pod: { metadata, spec } }) {
     const [type] = Object.keys(source);
     const [kind, field] = SOURCES[type] ?? [];
     const target = kind && source[type][field];
-    return html`<li key=${name}><span class="key">${name}</span><span class="value">${target ? html`<a href=${linkTo(kind, metadata.namespace, target)}>${target}</a>` : type}</span></li>`;
+    return html`<li key=${name}><span class="key">${name}</span><span class="value">${target ? html`<${Link} to=${linkTo(kind, metadata.namespace, target)}>${target}<//>` : type}</span></li>`;
   })}</ul>`;
 }
 

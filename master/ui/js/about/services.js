@@ -4,6 +4,7 @@ import { selectorOf } from "../actions.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
 import { Badge, Card, Facts, ListNote, Note } from "../parts/basics.js";
+import { Link } from "../parts/link.js";
 import { linkTo } from "../route.js";
 import { Metadata } from "./general.js";
 
@@ -40,8 +41,8 @@ function Answering({ service: { metadata, spec } }) {
       <thead><tr><th scope="col">Address</th><th scope="col">State</th><th scope="col">Pod</th><th scope="col">Node</th></tr></thead>
       <tbody>${all.map((one) => html`<tr key=${one.addresses[0]}>
         <th scope="row">${one.addresses.join(", ")}${one.ports.map((port) => `:${port.port}`).join("")}</th><td><${State} of=${one.conditions ?? {}} /></td>
-        <td>${one.targetRef && html`<a href=${linkTo("pods", one.targetRef.namespace, one.targetRef.name)}>${one.targetRef.name}</a>`}</td>
-        <td>${one.nodeName && html`<a href=${linkTo("nodes", "", one.nodeName)}>${one.nodeName}</a>`}</td>
+        <td>${one.targetRef && html`<${Link} to=${linkTo("pods", one.targetRef.namespace, one.targetRef.name)}>${one.targetRef.name}<//>`}</td>
+        <td>${one.nodeName && html`<${Link} to=${linkTo("nodes", "", one.nodeName)}>${one.nodeName}<//>`}</td>
       </tr>`)}</tbody></table>`}
   <//>`;
 }

@@ -4,12 +4,13 @@ import { useSummary } from "../answers.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
 import { Answered, Card, Facts } from "../parts/basics.js";
+import { Link } from "../parts/link.js";
 import { linkTo } from "../route.js";
 import { Conditions, Metadata } from "./general.js";
 import { Volumes } from "./volumes.js";
 
 function classOf({ storageClassName }) {
-  return storageClassName && html`<a href=${linkTo("storageclasses.storage.k8s.io", "", storageClassName)}>${storageClassName}</a>`;
+  return storageClassName && html`<${Link} to=${linkTo("storageclasses.storage.k8s.io", "", storageClassName)}>${storageClassName}<//>`;
 }
 
 export function ClaimSummary({ object }) {
@@ -21,11 +22,11 @@ export function ClaimSummary({ object }) {
     <${Card} title="Data and backups" wide><${Answered} answer=${answer}>${(summary) => html`
       <${Volumes} namespace=${metadata.namespace} summary=${summary} volumes=${summary.volumes.filter((one) => one.name === metadata.name)} />`}<//><//>
     <${Card} title="Volume"><${Facts} of=${[
-      ["Volume", spec.volumeName && html`<a href=${linkTo("persistentvolumes", "", spec.volumeName)}>${spec.volumeName}</a>`],
+      ["Volume", spec.volumeName && html`<${Link} to=${linkTo("persistentvolumes", "", spec.volumeName)}>${spec.volumeName}<//>`],
       ["Size", status.capacity?.storage ?? `${spec.resources?.requests?.storage} requested`],
       ["Class", classOf(spec)],
       ["Access", spec.accessModes?.join(", ")],
-      ["Used by", pods.error.value ? "Unknown: the pods cannot be listed" : users.length > 0 && html`<ul class="bare">${users.map((row) => html`<li key=${row.uid}><a href=${linkTo("pods", row.namespace, row.name)}>${row.name}</a></li>`)}</ul>`],
+      ["Used by", pods.error.value ? "Unknown: the pods cannot be listed" : users.length > 0 && html`<ul class="bare">${users.map((row) => html`<li key=${row.uid}><${Link} to=${linkTo("pods", row.namespace, row.name)}>${row.name}<//></li>`)}</ul>`],
     ]} /><//>
     <${Metadata} object=${object} /><${Conditions} object=${object} />`;
 }
@@ -35,7 +36,7 @@ export function VolumeSummary({ object }) {
   const claim = spec.claimRef;
   return html`
     <${Card} title="Volume"><${Facts} of=${[
-      ["Claim", claim && html`<a href=${linkTo("persistentvolumeclaims", claim.namespace, claim.name)}>${claim.namespace}/${claim.name}</a>`],
+      ["Claim", claim && html`<${Link} to=${linkTo("persistentvolumeclaims", claim.namespace, claim.name)}>${claim.namespace}/${claim.name}<//>`],
       ["Size", spec.capacity?.storage],
       ["Class", classOf(spec)],
       ["Access", spec.accessModes?.join(", ")],

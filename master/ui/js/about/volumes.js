@@ -7,6 +7,7 @@ import { byId } from "../kinds.js";
 import { Answered, Badge, Failure, Loading, Meter, Note } from "../parts/basics.js";
 import { Confirm, runCommand } from "../parts/command.js";
 import { ask } from "../parts/dialog.js";
+import { Link } from "../parts/link.js";
 import { BackupBadge, linkToApplication } from "../parts/summary.js";
 import { linkTo } from "../route.js";
 
@@ -38,9 +39,9 @@ export function Volumes({ namespace, summary, volumes, withDeleted = false }) {
 function Volume({ volume, backups, isLoading }) {
   const { namespace, name, backup, isClaim, activity } = volume;
   const may = useAllowed("patch", isClaim ? byId.value.get(CLAIMS) : null, { namespace, name }) && !activity;
-  const users = volume.applications.map((one, index) => html`${index > 0 && ", "}<a href=${linkToApplication(one)}>${one.name}</a>`);
+  const users = volume.applications.map((one, index) => html`${index > 0 && ", "}<${Link} to=${linkToApplication(one)}>${one.name}<//>`);
   return html`<li class=${backup.state === "Missing" ? "exposed" : ""}>
-    <div><strong>${isClaim ? html`<a href=${linkTo(CLAIMS, namespace, name)}>${name}</a>` : name}</strong>
+    <div><strong>${isClaim ? html`<${Link} to=${linkTo(CLAIMS, namespace, name)}>${name}<//>` : name}</strong>
       <span class="why">${users.length ? html`Used by ${users}` : "Used by no application"}</span></div>
     <div>${isClaim ? html`<${Use} volume=${volume} />` : "A folder of a node"}<${Copies} of=${volume.copies} /></div>
     <div><${BackupBadge} of=${backup} /><span class="why">${backup.detail}</span></div>

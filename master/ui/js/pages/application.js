@@ -6,16 +6,19 @@ import { Volumes } from "../about/volumes.js";
 import { useAllowed } from "../access.js";
 import { revisions } from "../actions.js";
 import { useSummary } from "../answers.js";
+import { differences } from "../differences.js";
 import { judgeApplication, progress, worstOf } from "../health.js";
 import { byId } from "../kinds.js";
 import { Age, Answered, Badge, Bar, Card, Empty, ListsNote, Note, Table, Tabs } from "../parts/basics.js";
-import { Addresses } from "../parts/summary.js";
+import { Link } from "../parts/link.js";
+import { Addresses, Changes } from "../parts/summary.js";
 import { link, linkTo, route } from "../route.js";
 import { usageOf, useUse } from "../use.js";
 import { useVerdicts } from "../verdicts.js";
-import { ProjectRollBack, ROLLED, RolloutActions } from "./actions.js";
+import { ROLLED, RolloutActions } from "./actions.js";
 import { DataState, sourceOf } from "./applications.js";
 import { WorkloadLogs } from "./logs.js";
+import { ProjectRollBack } from "./rollback.js";
 import { Cause, ObjectLink } from "./why.js";
 import { images, kindIdOf, useWorkloads } from "./workloads.js";
 
@@ -42,7 +45,7 @@ function Known({ application, summary, volumes }) {
   const sources = members.filter((member) => member.podLabels).map((member) => ({ kind: kindIdOf(member), name: member.name }));
   return html`
     <div class="object-bar">
-      <p class="crumbs"><a href=${link([])}>Applications</a></p>
+      <p class="crumbs"><${Link} to=${link([])}>Applications<//></p>
       <span class="initial" aria-hidden="true">${name[0]}</span>
       <div class="space"><h1>${name} <${Badge} ...${judgeApplication(application, verdicts)} /></h1><span class="small">${sourceOf(application)}</span></div>
       ${kind === "Compose" && html`<div class="actions"><${ProjectRollBack} namespace=${namespace} project=${name} /></div>`}
@@ -61,7 +64,7 @@ function Known({ application, summary, volumes }) {
         <${Services} application=${application} workloads=${workloads} verdicts=${verdicts} use=${use} /><//>
       ${volumes.length > 0 && html`<${Card} title="Volumes"><${Volumes} namespace=${namespace} summary=${summary} volumes=${volumes} /><//>`}
       ${kind === "Compose" && html`<${Deploys} namespace=${namespace} project=${name} version=${version} />`}
-      ${workloads.length > 0 && html`<${Changes} objects=${workloads.map((row) => row.object).filter((object) => ROLLED.has(object.kind))} />`}`}`;
+      ${workloads.length > 0 && html`<${RecentChanges} objects=${workloads.map((row) => row.object).filter((object) => ROLLED.has(object.kind))} />`}`}`;
 }
 
 /** Each cause once, although a broken pod breaks its Service and its Ingress too. */
@@ -78,7 +81,7 @@ function Services({ application: { kind, namespace, members }, workloads, verdic
   const cells = ({ uid, name, object, judged }) => {
     const count = progress(object);
     return [
-      html`<a href=${linkTo(kindIdOf(object), namespace, name)}>${name}</a><span class="why">${object.kind}</span>`,
+      html`<${Link} to=${linkTo(kindIdOf(object), namespace, name)}>${name}<//><span class="why">${object.kind}</span>`,
       html`<${Badge} ...${judged.tone === "idle" ? judged : worstOf([{ uid }], verdicts)} />`,
       count ? html`<span class="rollout"><${Bar} ...${count} label="rollout of ${name}" />${count.ready}/${count.wanted}</span>` : object.spec.schedule,
       shortened(images(object)),
@@ -93,11 +96,13 @@ function shortened(text) {
   return text.replace(/@sha256:(\w{12})\w+/g, "@$1");
 }
 
-function Changes({ objects }) {
+function RecentChanges({ objects }) {
   const [answer, setAnswer] = useState({});
   useEffect(() => {
     let isCurrent = true;
-    const read = async (object) => (await revisions(byId.value.get(kindIdOf(object)), object)).map((one) => ({ ...one, service: object.metadata.name }));
+    const read = async (object) => (await revisions(byId.value.get(kindIdOf(object)), object)).map((one, index, all) => ({
+      ...one, service: object.metadata.name, changes: all[index + 1] ? differences(all[index + 1].template, one.template) : [],
+    }));
     Promise.allSettled(objects.map(read)).then((results) => {
       const lists = results.filter(({ value }) => value).map(({ value }) => value);
       const error = results.find(({ reason }) => reason)?.reason;
@@ -109,10 +114,11 @@ function Changes({ objects }) {
     one.service,
     html`${one.revision} ${one.current && html`<${Badge} word="Current" />`}`,
     shortened(one.images.join(", ")),
+    html`<${Changes} of=${one.changes.map(shortened)} />`,
     html`<${Age} time=${one.created} /> ago`,
   ];
   const latest = (changes) => [...changes].sort((a, b) => b.created.localeCompare(a.created)).slice(0, MAX_CHANGES);
   return objects.length > 0 && html`<${Card} title="Recent changes"><${Answered} answer=${answer}>
-    ${(changes) => html`<${Table} columns=${["Service", "Revision", "Image", "First rolled out"]} rows=${latest(changes).map(cells)} empty="Nothing has been rolled out yet." />`}
+    ${(changes) => html`<${Table} columns=${["Service", "Revision", "Image", "Changes", "First rolled out"]} rows=${latest(changes).map(cells)} empty="Nothing has been rolled out yet." />`}
   <//>${answer.lacking && html`<${Note}>Some are not shown: ${answer.lacking.message}<//>`}<//>`;
 }

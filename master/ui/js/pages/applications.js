@@ -4,6 +4,7 @@ import { filter } from "../filter.js";
 import { plural } from "../format.js";
 import { judgeApplication } from "../health.js";
 import { Answered, Badge, Empty } from "../parts/basics.js";
+import { Link } from "../parts/link.js";
 import { Addresses, BackupBadge, linkToApplication } from "../parts/summary.js";
 import { refine, route } from "../route.js";
 import { usageOf } from "../use.js";
@@ -40,7 +41,7 @@ function ApplicationCard({ application, health, use, unseen }) {
   return html`<article class="card application ${health.tone}">
     <header>
       <span class="initial" aria-hidden="true">${name[0]}</span>
-      <div class="space"><h3><a href=${linkToApplication(application)}>${name}</a></h3><span class="small">${sourceOf(application)}</span></div>
+      <div class="space"><h3><${Link} to=${linkToApplication(application)}>${name}<//></h3><span class="small">${sourceOf(application)}</span></div>
       <${Badge} ...${health} />
     </header>
     <${Addresses} of=${addresses} most=${2} />

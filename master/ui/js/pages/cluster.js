@@ -5,6 +5,7 @@ import { useAnswer, useNodeStats, useSummary } from "../answers.js";
 import { age, bytes, day, now } from "../format.js";
 import { byId } from "../kinds.js";
 import { Age, Answered, Badge, Card, Loading, Meter, Table } from "../parts/basics.js";
+import { Link } from "../parts/link.js";
 import { linkTo, route } from "../route.js";
 import { NextStep, ObjectLink } from "./why.js";
 
@@ -31,7 +32,7 @@ function Machines() {
     return answer.value.unseen.includes("kybern-reboots") ? "Unknown" : "None reported";
   };
   const cells = (machine, index) => [
-    machine.isNode ? html`<a href=${linkTo("nodes", "", machine.name)}>${machine.name}</a>` : machine.name,
+    machine.isNode ? html`<${Link} to=${linkTo("nodes", "", machine.name)}>${machine.name}<//>` : machine.name,
     html`<${Badge} tone=${machine.ready ? "good" : "bad"} word=${machine.ready ? "Ready" : "Not ready"} />`,
     [machine.isMaster && "master", machine.isNode && "node"].filter(Boolean).join(", "),
     machine.address,

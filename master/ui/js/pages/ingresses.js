@@ -8,6 +8,7 @@ import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
 import { ListBar } from "../parts/bar.js";
 import { Age, Answered, Badge, Card, ListNote, Table } from "../parts/basics.js";
+import { Link } from "../parts/link.js";
 import { Addresses } from "../parts/summary.js";
 import { linkTo, route } from "../route.js";
 import { useVerdicts } from "../verdicts.js";
@@ -23,7 +24,7 @@ export function Ingresses() {
   const summary = useSummary("applications", namespace, { version: all.length });
   const mayCreate = useAllowed("create", kind, { namespace });
   const cells = (row, sites) => [
-    html`<a href=${linkTo(kind, row.namespace, row.name)}>${row.name}</a>`,
+    html`<${Link} to=${linkTo(kind, row.namespace, row.name)}>${row.name}<//>`,
     row.namespace,
     html`<${Badge} ...${worstOf([row], verdicts)} />`,
     html`<${Addresses} of=${sites.filter((site) => site.source.uid === row.uid).map((site) => site.address)} />`,

@@ -2,6 +2,7 @@
 import { html, useEffect, useState } from "../../vendor/preact.js";
 import { kinds } from "../kinds.js";
 import { ask } from "../parts/dialog.js";
+import { useVisible, visible } from "../parts/link.js";
 import { go, link, linkToList } from "../route.js";
 
 const PAGES = [["overview", []], ...["data", "cluster", "alerts", "checklist", "workloads", "events", "kinds"].map((name) => [name, [name]])];
@@ -47,20 +48,21 @@ function Palette({ close }) {
   const [typed, setTyped] = useState("");
   const places = [
     ...PAGES.map(([name, path]) => ({ names: [name], address: link(path) })),
-    ...kinds.value.filter((kind) => kind.verbs.includes("list"))
-      .map((kind) => ({ names: [kind.plural, ...kind.short, kind.kind.toLowerCase(), kind.id], address: linkToList(kind) })),
+    ...kinds.value.map((kind) => ({ names: [kind.plural, ...kind.short, kind.kind.toLowerCase(), kind.id], address: linkToList(kind) })),
   ];
   const word = typed.trim().toLowerCase();
   const rank = ({ names }) => (names.includes(word) ? 0 : names.some((name) => name.startsWith(word)) ? 1 : 2);
-  const found = places.filter((one) => one.names.some((name) => name.includes(word)));
-  found.sort((a, b) => rank(a) - rank(b));
+  const matching = (some) => some.filter((one) => one.names.some((name) => name.includes(word))).sort((a, b) => rank(a) - rank(b));
+  const found = matching(useVisible(places) ?? []);
   const open = (address) => {
     close();
     go(address);
   };
-  const submit = (event) => {
+  const submit = async (event) => {
     event.preventDefault();
-    if (found.length) open(found[0].address);
+    // A quick typist presses Enter before the list is there.
+    const [first] = await visible(matching(places));
+    if (first) open(first.address);
   };
   return html`<form onSubmit=${submit} class="palette">
     <input aria-label="Kind or page" autofocus autocomplete="off" value=${typed} onInput=${(event) => setTyped(event.currentTarget.value)} />

@@ -7,8 +7,9 @@ import { bytes, cores } from "../format.js";
 import { byId, kinds, title } from "../kinds.js";
 import { useList } from "../lists.js";
 import { ListBar } from "../parts/bar.js";
-import { ListNote, Note } from "../parts/basics.js";
+import { ListNote, Loading, Note } from "../parts/basics.js";
 import { Grid } from "../parts/grid.js";
+import { useVisible } from "../parts/link.js";
 import { linkTo, linkToList, route } from "../route.js";
 import { MAX_MEASURED, useUse } from "../use.js";
 import { create } from "./deferred.js";
@@ -31,9 +32,10 @@ export function List({ id }) {
 }
 
 function Rows({ kind }) {
-  const { ns: namespace = "", q = "" } = route.value.query;
+  const { ns = "", q = "" } = route.value.query;
+  const namespace = kind.namespaced ? ns : "";
   const [wide, setWide] = useState(false);
-  const list = useList(kind, { namespace: kind.namespaced ? namespace : "" });
+  const list = useList(kind, { namespace });
   const mayCreate = useAllowed("create", kind, { namespace });
   const all = list.all.value;
   const definitions = list.columns.value;
@@ -55,11 +57,10 @@ function Rows({ kind }) {
       empty=${q ? "Nothing matches the filter." : `There are no ${title(kind).toLowerCase()}${namespace ? ` in ${namespace}` : ""}.`} />`}`;
 }
 
-/** Every kind that the server has, for those that are not in the menu. */
+/** Every kind that the user may list, for those that are not in the menu. */
 export function Kinds() {
   const { q = "" } = route.value.query;
-  const listed = kinds.value.filter((kind) => kind.verbs.includes("list"));
-  const rows = listed.map((kind) => ({ uid: kind.id, name: kind.id, namespace: "", kind, text: `${kind.kind} ${kind.short}` }));
+  const rows = useVisible(kinds.value.map((kind) => ({ uid: kind.id, name: kind.id, namespace: "", kind, text: `${kind.kind} ${kind.short}`, address: linkToList(kind) })));
   const columns = [
     { title: "Kind", grow: true, get: (row) => row.kind.kind },
     { title: "Group", get: (row) => row.kind.group || "core" },
@@ -67,7 +68,7 @@ export function Kinds() {
     { title: "Short names", get: (row) => row.kind.short.join(", "), minor: true },
     { title: "Namespaced", get: (row) => (row.kind.namespaced ? "yes" : "no"), minor: true },
   ];
-  const found = filter(rows, q);
-  return html`<${ListBar} title="All kinds" count=${found.length} total=${rows.length} />
-    <${Grid} fill label="Kinds" columns=${columns} rows=${found} link=${(row) => linkToList(row.kind)} />`;
+  const found = filter(rows ?? [], q);
+  return html`<${ListBar} title="All kinds" count=${found.length} total=${rows?.length ?? 0} />
+    ${rows ? html`<${Grid} fill label="Kinds" columns=${columns} rows=${found} link=${(row) => row.address} />` : html`<${Loading} />`}`;
 }

@@ -5,6 +5,7 @@ import { useAllowed } from "../access.js";
 import { byId, title } from "../kinds.js";
 import { useObject } from "../lists.js";
 import { Age, Badge, Empty, Failure, Loading, Note, Tabs } from "../parts/basics.js";
+import { Link } from "../parts/link.js";
 import { linkToList, route } from "../route.js";
 import { Actions } from "./actions.js";
 import { Edit } from "./edit.js";
@@ -38,7 +39,7 @@ function Known({ kind, namespace, name }) {
   const open = route.value.query.tab ?? "";
   return html`
     <div class="object-bar">
-      <p class="crumbs"><a href=${linkToList(kind)}>${title(kind)}</a>${namespace && html` / <a href=${linkToList(kind, { ns: namespace })}>${namespace}</a>`}</p>
+      <p class="crumbs"><${Link} to=${linkToList(kind)}>${title(kind)}<//>${namespace && html` / <${Link} to=${linkToList(kind, { ns: namespace })}>${namespace}<//>`}</p>
       <h1>${name} ${object.metadata.deletionTimestamp ? html`<${Badge} tone="busy" word="Being deleted" />` : judged && html`<${Badge} ...${judged} />`}</h1>
       <span class="small"><${Age} time=${object.metadata.creationTimestamp} /> old</span>
       <span class="space"></span>

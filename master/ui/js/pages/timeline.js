@@ -4,6 +4,7 @@ import { useAllowed } from "../access.js";
 import { plural } from "../format.js";
 import { byId, paths } from "../kinds.js";
 import { Badge, Card, Note } from "../parts/basics.js";
+import { Link } from "../parts/link.js";
 import { linkTo } from "../route.js";
 import { useStory } from "../stories.js";
 
@@ -38,7 +39,7 @@ export function Timeline({ kind, object: { metadata } }) {
     <//>
     ${pods.length > 0 && kind.id !== "pods" && html`<${Card} title="Its pods, from their creation until they served" wide>
       <${Bars} first="Pod" whole=${seconds} rows=${pods.slice(0, MAX_PODS).map(({ name, node, after }) => ({
-        name: html`<a href=${linkTo("pods", metadata.namespace, name)}>${name}</a>${node && html`<span class="why">on ${node}</span>`}`,
+        name: html`<${Link} to=${linkTo("pods", metadata.namespace, name)}>${name}<//>${node && html`<span class="why">on ${node}</span>`}`,
         key: name, ...span(after, seconds),
       }))} />
       ${pods.length > MAX_PODS && html`<p class="note">and ${plural(pods.length - MAX_PODS, "more")}</p>`}

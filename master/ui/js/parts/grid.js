@@ -12,7 +12,8 @@ const WIDEST = 46;
 
 /**
  * `columns`: [{title, get(row), show?(row, value), order?(row), minor?, grow?}]; `get` gives the text, `show` what is drawn.
- * `link(row)` gives the address that the first growing column links to. `fill` lets the table scroll in the rest of the page.
+ * `link(row)` gives the address that the first growing column links to; whoever may list the rows may open them.
+ * `fill` lets the table scroll in the rest of the page.
  * `empty` is shown only once the live `list` behind the rows is complete.
  */
 export function Grid({ label, columns, rows, link, fill = false, order: first = null, empty = "Nothing here.", list }) {

@@ -43,9 +43,9 @@ class LiveList {
       this.state.value = "live";
       this.error.value = null;
       this.tries = 0;
-      this.watch();
       // Figures such as those of metrics.k8s.io cannot be watched.
       if (this.kind.verbs.includes("watch")) this.watch();
+    } catch (error) {
       if (error.name === "AbortError") return;
       this.error.value = error;
       this.state.value = "broken";

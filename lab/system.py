@@ -84,6 +84,7 @@ PACKAGES: dict[str, dict[str, str]] = {
         # Without its provider, Vagrant does not check the provider's settings.
         "vagrant": "vagrant vagrant-libvirt",
         "chromium": "chromium",
+        "pk12util": "libnss3-tools",
         **_ROOTLESS,
     },
     # For tests/fault/databases.

@@ -48,10 +48,9 @@ class _RollBack(_Action, tag="rollback"):
     def command(self) -> Command:
         # As a word of its own, a project that is called `run` would be taken for that verb.
         where = (f"--project-name={self.project}", f"--namespace={self.namespace}")
+        to = () if self.to is None else ("--to", str(self.to))
         # Without --no-data, an apply looks for data in the Docker of the computer on which it runs.
-        words = ("compose", *where, "up", "--rollback", "--wait", "--no-data")
-        if self.to is not None:
-            words = (*words, "--to", str(self.to))
+        words = ("compose", *where, "up", "--rollback", *to, "--wait", "--no-data")
         return Command(words, "patch", Target(resources.SECRETS, self.namespace), MAX_CPU_SECONDS)
 
 

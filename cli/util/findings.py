@@ -30,6 +30,9 @@ _WIDTH = 100
 # More are counted, not printed.
 _MAX_PRINTED = 50
 
+# Seconds after which a master that is too slow is a finding itself. Alerts wait as long for the same checks.
+_CHECK_TIMEOUT = 30.0
+
 
 def report_for(access: Access) -> HealthReport:
     """Return the findings that a kubeconfig's user may see, or a finding that no master answers.
@@ -45,7 +48,8 @@ def report_for(access: Access) -> HealthReport:
         "kybern cluster status",
     )
     try:
-        return msgspec.convert(run_with_spinner("checking the cluster", Api(access).get(PATH, {})), HealthReport)
+        answer = run_with_spinner("checking the cluster", Api(access).get(PATH, {}, _CHECK_TIMEOUT))
+        return msgspec.convert(answer, HealthReport)
     except KubeconfigError as error:
         raise UserError(str(error)) from error
     except msgspec.ValidationError as error:

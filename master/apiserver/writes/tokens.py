@@ -46,7 +46,7 @@ _BINDABLE: Mapping[str, Resource] = {
 
 def is_for_own_account(user: User, target: Target) -> bool:
     """Whether a user of `kybern user` asks for a token of the own account, with a token that is bound to no object."""
-    if target.subresource != "token":
+    if (target.resource, target.subresource) != (resources.SERVICE_ACCOUNTS, "token"):
         return False
     account = Anchor(target.resource.plural, USERS_NAMESPACE, target.name, user.uid)
     return target.namespace == USERS_NAMESPACE and user.anchors == (account,)

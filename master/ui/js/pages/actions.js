@@ -12,12 +12,15 @@ import { Drain } from "./drain.js";
 import { ProjectRollBack, RollBack } from "./rollback.js";
 
 const PROJECT = "compose.kybern.io/project";
+// Nobody may delete these (master/admission/plugins/namespace_lifecycle.py).
+const IMMORTAL_NAMESPACES = new Set(["default", "kube-system", "kube-public", "kube-node-lease"]);
 export const ROLLED = new Set(["Deployment", "StatefulSet", "DaemonSet"]);
 
 export function Actions({ kind, object }) {
   const { namespace = "", name } = object.metadata;
   const mayPatch = useAllowed("patch", kind, { namespace, name });
-  const mayDelete = useAllowed("delete", kind.verbs.includes("delete") ? kind : null, { namespace, name });
+  const isDeletable = kind.verbs.includes("delete") && !(kind.id === "namespaces" && IMMORTAL_NAMESPACES.has(name));
+  const mayDelete = useAllowed("delete", isDeletable ? kind : null, { namespace, name });
   const mayRun = useAllowed("create", kind.id === "cronjobs.batch" ? byId.value.get("jobs.batch") : null, { namespace });
   const done = (text, what) => () => attempt(text, what);
   return html`<div class="actions">

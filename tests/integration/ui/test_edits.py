@@ -219,7 +219,7 @@ async def test_deleting_a_node_names_the_only_copy_of_a_volume(browse, cluster, 
 async def test_a_double_click_or_a_press_during_the_request_sends_nothing_more(browse, namespace):
     page = await (await browse()).open(f"/show/deployments.apps/{namespace}/app?tab=yaml")
     requests: asyncio.Queue[Route] = asyncio.Queue()
-    await page.route("**/deployments/app", requests.put)
+    await page.route("**/deployments/app*", requests.put)
     restart = button(page, "Restart")
     await restart.hover()
     await page.mouse.down()

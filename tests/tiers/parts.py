@@ -76,6 +76,7 @@ _SLOW = {
     "store-commands": ["tests/conformance"],
     "network": ["tests/lab/network"],
     "browser": ["tests/integration/ui"],
+    "crawl": ["tests/integration/ui/test_crawl.py"],
     "guides": ["tests/lab/guides"],
 }
 # The slow parts that CI runs for every change.
@@ -104,7 +105,7 @@ def _tests(name: str) -> Part:
         return Part(
             name, command, needs=("lab", "history") if "upgrade" in name or name == "safe-defaults" else ("lab",)
         )
-    return Part(name, command, _REPEATABLE, loopback=name in _UNIT or name == "browser")
+    return Part(name, command, _REPEATABLE, loopback=name in _UNIT or name in ("browser", "crawl"))
 
 
 _STYLE = [Part("ruff", ("ruff", "check", ".")), Part("format", ("ruff", "format", "--check", "."))]

@@ -14,6 +14,8 @@ effect(() => void (refusals.value && forgetAnswers()));
 
 /** Whether the user may do `verb` with objects of a kind; `about`: {namespace, name, subresource}. */
 export function allowed(verb, kind, { namespace = "", name = "", subresource = "" } = {}) {
+  // No role allows what the kind itself lacks, such as a change of figures.
+  if (!subresource && kind.verbs?.includes(verb) === false) return Promise.resolve(false);
   return review({ resourceAttributes: { verb, group: kind.group, resource: kind.plural, subresource, namespace, name } });
 }
 

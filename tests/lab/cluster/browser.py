@@ -45,7 +45,7 @@ async def browsing(cluster, home: Path):
     """Opens windows, by default with an administrator's token."""
     server = cluster.servers()[0]
     # Nobody is there to choose a certificate when the master asks for one.
-    choice = {"auto_select_certificate": {f"{server},*": {"setting": {"filters": [{}]}}}}
+    choice: dict[str, object] = {"auto_select_certificate": {f"{server},*": {"setting": {"filters": [{}]}}}}
     (home / "Preferences").write_text(json.dumps({"profile": {"content_settings": {"exceptions": choice}}}))
     # Chromium drops its connections whenever a link comes or goes. In a master's network, other labs add none.
     program = home / "chromium"

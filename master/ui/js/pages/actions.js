@@ -19,8 +19,8 @@ export const ROLLED = new Set(["Deployment", "StatefulSet", "DaemonSet"]);
 export function Actions({ kind, object }) {
   const { namespace = "", name } = object.metadata;
   const mayPatch = useAllowed("patch", kind, { namespace, name });
-  const isDeletable = kind.verbs.includes("delete") && !(kind.id === "namespaces" && IMMORTAL_NAMESPACES.has(name));
-  const mayDelete = useAllowed("delete", isDeletable ? kind : null, { namespace, name });
+  const isImmortal = kind.id === "namespaces" && IMMORTAL_NAMESPACES.has(name);
+  const mayDelete = useAllowed("delete", isImmortal ? null : kind, { namespace, name });
   const mayRun = useAllowed("create", kind.id === "cronjobs.batch" ? byId.value.get("jobs.batch") : null, { namespace });
   const done = (text, what) => () => attempt(text, what);
   return html`<div class="actions">

@@ -50,7 +50,7 @@ function Rows({ kind }) {
   return html`
     <${ListBar} title=${title(kind)} count=${rows.length} total=${all.length}>
       ${more && html`<button aria-pressed=${wide} onClick=${() => setWide(!wide)}>More columns</button>`}
-      ${mayCreate && kind.verbs.includes("create") && html`<button class="primary" onClick=${() => create(kind, namespace)}>New</button>`}
+      ${mayCreate && html`<button class="primary" onClick=${() => create(kind, namespace)}>New</button>`}
     <//>
     <${ListNote} list=${list} />
     ${columns.length > 0 && html`<${Grid} fill label=${title(kind)} columns=${columns} rows=${rows} link=${(row) => linkTo(kind, row.namespace, row.name)}

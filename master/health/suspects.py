@@ -5,7 +5,7 @@ Each suspect has a grace period, during which the object is assumed to be starti
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
@@ -24,17 +24,15 @@ from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
 from kybern.api.printers.pods import summarize
-from kybern.api.records.compose import finished_pods, like_docker
+from kybern.api.records.compose import finished_pods
 from kybern.api.records.compose.restart_requests import RESTARTED
 from kybern.api.resources import Resource
-from kybern.api.syntax.counts import parse_count
-from kybern.api.types import Container, ContainerStatus, Pod
+from kybern.api.types import ContainerStatus, Pod
 from kybern.api.types.base import Condition, Object, ObjectMeta, OwnerReference, View, decode
+from master.explain.starting import allowances
 
 # The grace period after a change, during which anything that is missing may still appear.
 SETTLE = timedelta(seconds=20)
-# The time that a program gets to pass its readiness probe, after the probe's initial delay.
-SLOW_START = timedelta(seconds=45)
 # A workload that is short of ready pods gets a finding once its status has not changed for this long.
 STANDSTILL = timedelta(seconds=60)
 # Any other object that is in progress for this long gets a finding even if no cause is known.
@@ -183,7 +181,7 @@ def _times_of_pod(pod: Pod, now: datetime) -> tuple[datetime, datetime | None, d
     if pod.ready:
         ends = [by_node(s.state.running.started_at) + proof for s, proof in proofs if s.state.running is not None]
         return (created, None, max(ends)) if ends and max(ends) > now else None
-    start = created if proofs else max([changed + SETTLE, *(by_node(t) + wait for t, wait in _starting(pod))])
+    start = created if proofs else max([changed + SETTLE, *(by_node(t) + wait for t, wait in allowances(pod))])
     # A Job is never short of ready pods, so a pod at a gate speaks for itself.
     return start, max(changed + (STANDSTILL if pod.spec.scheduling_gates else OVERDUE), start + SETTLE), None
 
@@ -204,28 +202,6 @@ def _recovery_time(status: ContainerStatus) -> timedelta | None:
     lasted = last.finished_at - last.started_at
     done = status.state.terminated is not None and status.state.terminated.exit_code == 0
     return max(SETTLE, lasted * 1.5) if lasted < _SHORT_RUN and not done else None
-
-
-def _starting(pod: Pod) -> Iterator[tuple[datetime | None, timedelta]]:
-    """For each running container that is not ready: when it started, and how long its probes may fail."""
-    statuses = {s.name: s for s in (*pod.status.init_container_statuses, *pod.status.container_statuses)}
-    start_period = parse_count(pod.metadata.annotations.get(like_docker.START_PERIOD, ""))
-    for spec in (*pod.spec.init_containers, *pod.spec.containers):
-        status = statuses.get(spec.name)
-        if status is None or status.state.running is None or status.ready:
-            continue
-        seconds = spec.readiness_probe.initial_delay_seconds if spec.readiness_probe is not None else 0
-        if not status.restart_count:
-            # An init container can have no probe, so it gets the time of the containers that wait for it.
-            is_init = spec in pod.spec.init_containers and spec.restart_policy != "Always"
-            starting = pod.spec.containers if is_init else () if status.started else (spec,)
-            seconds += max([start_period, *map(_startup_seconds, starting)])
-        yield status.state.running.started_at, SLOW_START + timedelta(seconds=min(seconds, 86_400))
-
-
-def _startup_seconds(spec: Container) -> int:
-    probe = spec.startup_probe
-    return 0 if probe is None else probe.initial_delay_seconds + probe.failure_threshold * probe.period_seconds
 
 
 def _has_just_started(pod: Pod) -> bool:

@@ -14,6 +14,7 @@ from kybern.explain.model import Diagnosis, State, broken, fine, waiting
 from kybern.findings import SCHEDULER, Finding, Next, Ref
 from kybern.formatting import ago, count, kubectl, ref, sentence, several
 from kybern.reasons import FindingReason
+from kybern.struct import replace
 from master.explain import messages
 from master.explain.cluster_state import ClusterState
 from master.explain.kinds import backups
@@ -23,10 +24,12 @@ from master.explain.kinds.nodes import UNTOUCHED, explain_node
 from master.explain.kinds.scheduling import explain_unschedulable
 from master.explain.kinds.volumes import claims_of, explain_binding, volume_problem
 from master.explain.owners import edit, home, read_log
+from master.explain.starting import is_starting
 
 # A pod's status names the resource only in this message, which is the same from a kubelet.
 _SCARCE_RESOURCE = r"low on resource: ([\w-]+)"
 _DEFAULT_SCHEDULER = "default-scheduler"
+_PROBES = frozenset({reasons.READINESS_PROBE_FAILS, reasons.STARTUP_PROBE_FAILS})
 
 
 def explain_pod(world: ClusterState, pod: Pod) -> Diagnosis:
@@ -66,6 +69,8 @@ def _explain_pod(world: ClusterState, pod: Pod) -> Diagnosis:
         return _failed(pod, about, where, findings)
     if pod.status.phase == "Succeeded":
         return fine(about, "has completed")
+    if findings and all(f.reason in _PROBES for f in findings) and is_starting(pod, world.now):
+        return _starting(world, pod, about, findings)
     if findings:
         restarts = f", restarted {_times(pod_status.restarts)}" if pod_status.restarts else ""
         return broken(
@@ -78,6 +83,14 @@ def _explain_pod(world: ClusterState, pod: Pod) -> Diagnosis:
     if pod.ready:
         return fine(about, f"runs on {pod.spec.node_name} and is ready{_unfinished_resize(pod)}")
     return _not_yet(world, pod, about, pod_status.reason)
+
+
+def _starting(world: ClusterState, pod: Pod, about: Ref, failing: tuple[Finding, ...]) -> Diagnosis:
+    """Most programs fail their first probes, so it is too early to advise a change."""
+    line = kubectl(pod.namespace, "logs", pod.name, "--all-containers", "--tail=50")
+    step = Next("It may still be starting; see what the program says", line)
+    verdict = waiting(about, f"has been starting for {ago(pod.status.start_time, world.now)} and is not ready yet")
+    return replace(verdict, findings=tuple(replace(finding, object=about, next=step) for finding in failing))
 
 
 def _unfinished_resize(pod: Pod) -> str:

@@ -102,7 +102,10 @@ export function judgeWorkload(object) {
   if (stuck) return { tone: "bad", word: "Stuck", why: stuck.message };
   if (wanted === 0) return { tone: "idle", word: "Scaled to 0" };
   const seen = (object.status?.observedGeneration ?? 0) >= (object.metadata.generation ?? 0);
-  if (!seen || updated < wanted) {
+  // A StatefulSet's partition keeps that many old pods on purpose, and a Deployment's old pods stay until the new ones are ready.
+  const kept = object.spec.updateStrategy?.rollingUpdate?.partition ?? 0;
+  const replaced = object.kind !== "Deployment" || (object.status?.replicas ?? 0) <= updated;
+  if (!seen || updated < wanted - kept || !replaced) {
     // With OnDelete nothing replaces old pods, so there is nothing to wait for.
     const byHand = object.spec.updateStrategy?.type === "OnDelete";
     if (!(byHand && ready >= wanted)) return { tone: "busy", word: object.spec.paused ? "Paused" : "Updating" };

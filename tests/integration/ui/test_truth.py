@@ -124,6 +124,10 @@ async def test_a_rollout_is_progress_and_no_reason_to_roll_back(browse, cluster)
         await expect(page.get_by_role("heading", level=1)).to_have_text("1 thing is in progress")
         await expect(page.locator(".problems")).to_contain_text("rolling-")
         await expect(page.locator(".problems")).not_to_contain_text("roll back")
+        # The one ready pod is the old one.
+        page = await (await browse()).open(f"/show/deployments.apps/{namespace}/rolling")
+        await expect(page.locator("main")).to_contain_text("1 of 1 ready")
+        await expect(page.locator("main h1")).to_have_text("rolling Updating")
 
 
 async def test_a_cordon_a_suspension_and_a_pause_are_no_faults(browse, cluster):

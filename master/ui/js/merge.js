@@ -1,11 +1,13 @@
 // Merges the user's edit of an object with what others have changed since the edit began. Pure.
-import { parseDocument } from "../vendor/yaml.js";
+import { parseDocument, stringify } from "../vendor/yaml.js";
 
 // Values stay text as they were written, so that only the server decides what `yes` or `0644` means.
 const AS_WRITTEN = { schema: "failsafe", customTags: ["null"] };
 const VERSION = ["metadata", "resourceVersion"];
 // The cluster writes these fields, so deleting or changing them in the text is no cause for a conflict.
 const WRITTEN_BY_CLUSTER = /^(status($|[.[])|metadata\.(resourceVersion|generation)$)/;
+// The server reads YAML 1.1, which takes these characters for line breaks or refuses them unless they are escaped.
+const TO_ESCAPE = /[\x7f-\x9f\u2028\u2029]/g;
 
 /**
  * {text, conflicts} for three YAML texts of one object. `conflicts` is [{field, theirs}] for the fields that both have changed
@@ -15,11 +17,28 @@ export function merge(base, mine, theirs) {
   const [before, edited, latest] = [base, mine, theirs].map((text) => parseDocument(text, AS_WRITTEN));
   // The merged text would lack all documents but the first.
   if (edited.errors.length) throw new Error("The text must be one YAML document.");
+  for (const document of [before, edited, latest]) document.contents = spelledOut(document.contents, new Map());
   const conflicts = [];
   edited.contents = mergeNodes(before.contents, edited.contents, latest.contents, "", conflicts);
   // Without the version, the server would also overwrite a change that is newer than `theirs`.
   edited.setIn(VERSION, latest.getIn(VERSION, true));
-  return { text: edited.toString({ lineWidth: 0 }), conflicts };
+  const escape = (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  return { text: edited.toString({ lineWidth: 0, doubleQuotedAsJSON: true }).replace(TO_ESCAPE, escape), conflicts };
+}
+
+/**
+ * Replace each alias by a copy, which neither follows the changes of others nor loses its anchor to them.
+ * Texts get double quotes, because other styles do not bring every text to the server unchanged.
+ */
+function spelledOut(node, anchors) {
+  if (!node) return node;
+  if (node.resolve) return anchors.get(node.source)?.clone() ?? node;
+  if (node.items && isList(node)) node.items = node.items.map((item) => spelledOut(item, anchors));
+  else if (node.items) for (const pair of node.items) [pair.key, pair.value] = [spelledOut(pair.key, anchors), spelledOut(pair.value, anchors)];
+  else if (node.type !== "PLAIN" || node.source.match(TO_ESCAPE)) node.type = "QUOTE_DOUBLE";
+  if (node.anchor) anchors.set(node.anchor, node);
+  delete node.anchor;
+  return node;
 }
 
 /** An absent field is undefined. */
@@ -27,14 +46,14 @@ function mergeNodes(base, mine, theirs, field, conflicts) {
   if (isSame(base, theirs) || isSame(mine, theirs)) return mine;
   if (isSame(base, mine)) return theirs;
   const [before, edited, latest] = [base, mine, theirs].map(partsOf);
-  if (!edited || !latest || isList(mine) !== isList(theirs)) {
+  const haveParts = edited && latest && (before || !base?.items) && isList(mine) === isList(theirs);
+  const names = haveParts && mergeOrder(...[before, edited, latest].map((parts) => [...(parts?.keys() ?? [])]), isList(mine));
+  if (!names) {
     if (WRITTEN_BY_CLUSTER.test(field)) return theirs;
     conflicts.push({ field, theirs: theirs?.toJSON() });
     return mine;
   }
   const order = [...edited.keys()];
-  const isReordered = !isSameValue(order, [...(before?.keys() ?? [])]);
-  const names = new Set(isReordered ? [...order, ...latest.keys()] : [...latest.keys(), ...order]);
   mine.items = [];
   for (const name of names) {
     const inner = isList(mine) ? `${field}[${order.indexOf(name)}]` : !field ? name : name.includes(".") ? `${field}[${name}]` : `${field}.${name}`;
@@ -43,6 +62,17 @@ function mergeNodes(base, mine, theirs, field, conflicts) {
     if (node !== undefined) mine.items.push(isList(mine) ? node : Object.assign((own ?? other).pair, { value: node }));
   }
   return mine;
+}
+
+/** All names, in the order of whoever has changed that. Null if the order `matters`, and both have changed it differently. */
+function mergeOrder(base, mine, theirs, matters) {
+  const agree = (one, other) => String(one.filter((name) => other.includes(name))) === String(other.filter((name) => one.includes(name)));
+  const [leading, other] = agree(base, mine) ? [theirs, mine] : [mine, theirs];
+  if (matters && !agree(base, other) && !agree(mine, theirs)) return null;
+  const names = [...leading];
+  // A name that only the other one has stays behind its neighbour, since init containers and variables depend on earlier ones.
+  other.forEach((name, index) => names.includes(name) || names.splice(names.indexOf(other[index - 1]) + 1, 0, name));
+  return names;
 }
 
 function isList(node) {
@@ -58,11 +88,18 @@ function partsOf(node) {
 }
 
 function isSame(one, other) {
-  return isSameValue(one?.toJSON(), other?.toJSON());
+  if (!one || !other) return one === other;
+  if (!one.items || !other.items) {
+    const isSameType = () => one.type === other.type || !needsQuotes(one.value);
+    return !one.items && !other.items && one.value === other.value && one.tag === other.tag && isSameType();
+  }
+  if (isList(one) !== isList(other) || one.items.length !== other.items.length) return false;
+  if (isList(one)) return one.items.every((item, index) => isSame(item, other.items[index]));
+  const values = new Map(other.items.map(({ key, value }) => [key?.value, value]));
+  return one.items.every(({ key, value }) => isSame(value, values.get(key?.value)));
 }
 
-function isSameValue(one, other) {
-  if (!one || !other || typeof one !== "object" || typeof other !== "object") return one === other;
-  const names = Object.keys(one);
-  return Array.isArray(one) === Array.isArray(other) && names.length === Object.keys(other).length && names.every((name) => isSameValue(one[name], other[name]));
+/** Whether a text such as 80 or yes is something else without quotes. */
+function needsQuotes(text) {
+  return /^["']/.test(stringify(text, { compat: "yaml-1.1" }));
 }

@@ -71,13 +71,14 @@ def _of_node(
     node: str, volumes: Sequence[StorageObject], claims: Sequence[StorageObject], now: datetime
 ) -> Iterator[Stake]:
     """Yield the volumes that lose a copy if a node is deleted."""
-    by_volume = {claim.spec.get("volumeName"): claim for claim in claims}
+    # Any tenant can write a volume's name into a claim, so the volume has to name the claim too.
+    bound = {(str(claim.key), claim.spec.get("volumeName")): claim for claim in claims}
     for volume in volumes:
         # A volume that was made by hand is known only by its node affinity.
         copies = copies_of(volume) or (Copy(pinned_node(volume.spec)),)
         if not claim_key(volume) or all(copy.node != node for copy in copies):
             continue
-        data = describe_volume(volume, by_volume.get(volume.name), now)
+        data = describe_volume(volume, bound.get((claim_key(volume), volume.name)), now)
         if other := next((copy.node for copy in copies if copy.node != node and copy.current), None):
             text = f"This node has a copy of {data}. The only one left will be on {other}."
         else:

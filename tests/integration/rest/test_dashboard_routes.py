@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from kybern.api import resources
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.rbac import CLUSTER_ROLES
 from master.rest.actions import catalog, handler
 from master.rest.route_table import ACTIONS, SUMMARIES
@@ -48,6 +48,27 @@ async def test_summaries_have_only_what_the_user_may_read():
         assert [each["claim"] for each in (await get(stakes, cluster.token))["items"]] == ["rows"]
         assert await get(stakes, viewer) == {"items": [], "unseen": ["persistentvolumeclaims"]}
         assert (await get(f"{stakes}&replicas=-1", viewer))["code"] == 400
+
+
+async def test_the_stakes_of_a_node_name_the_claim_that_a_volume_is_bound_to():
+    async with shown() as cluster, cluster.served.session(None) as session:
+        create, size = cluster.world.client.create, {"storage": "1Gi"}
+        common = {"accessModes": ["ReadWriteOnce"], "storageClassName": ""}
+        term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]}
+        volume = {
+            "capacity": size,
+            "local": {"path": "/a"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+        }
+        volume["claimRef"] = {"namespace": "default", "name": "rows"}
+        await create(PERSISTENT_VOLUMES, {"metadata": {"name": "v"}, "spec": common | volume})
+        # Any tenant can write a volume's name into a claim.
+        claim = common | {"resources": {"requests": size}, "volumeName": "v"}
+        for namespace, name in (("default", "rows"), ("kube-public", "scratch")):
+            await create(PERSISTENT_VOLUME_CLAIMS, {"metadata": {"name": name}, "spec": claim}, namespace)
+        answer = await session.get(f"{SUMMARIES}stakes?action=delete&kind=Node&name=n1", headers=bearer(cluster.token))
+        (stake,) = (await answer.json())["items"]
+        assert "the only copy of default/rows (1Gi, no backup" in stake["text"]
 
 
 @pytest.mark.slow

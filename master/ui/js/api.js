@@ -27,9 +27,10 @@ const PAUSE = 250;
 
 /**
  * Ask for a path; returns the decoded answer. `body` is sent as JSON unless it is text already. `safe`: asking twice does no
- * harm, so a lost connection is tried again, and the request waits for the end of an outage.
+ * harm, so a lost connection is tried again, and the request `waits` for the end of an outage. One that leads to a write must
+ * not wait, or the write would come long after the user has given up.
  */
-export async function call(path, { method = "GET", safe = method === "GET", ...options } = {}) {
+export async function call(path, { method = "GET", safe = method === "GET", waits = true, ...options } = {}) {
   const once = async () => {
     const answer = await send(path, { method, ...options }, safe ? TRIES : 1);
     return decode(await answer.text().catch(lost), answer);
@@ -41,7 +42,7 @@ export async function call(path, { method = "GET", safe = method === "GET", ...o
       return await once();
     } catch (error) {
       const mayBeOutage = error instanceof ApiError && (error.code === 0 || error.code >= 500);
-      if (!(asker && mayBeOutage && (await outlastOutage()) && user.value === asker)) throw error;
+      if (!(waits && asker && mayBeOutage && (await outlastOutage()) && user.value === asker)) throw error;
     }
   }
 }

@@ -85,6 +85,28 @@ async def test_a_log_goes_on_after_a_restart_of_the_master(cluster, chromium):
         await expect(page.get_by_role("alert")).to_have_count(0)
 
 
+async def test_a_press_in_an_outage_fails_at_once_and_does_not_act_later(cluster, chromium):
+    async with (
+        own_namespace(cluster, "belated") as namespace,
+        window_on_own_master(cluster, chromium) as (window, outage),
+    ):
+        await run(cluster, namespace, "belated")
+        page = await window.open(f"/show/deployments.apps/{namespace}/belated")
+        dialog = page.locator("dialog")
+        await page.get_by_role("button", name="Scale").click()
+        await page.get_by_label("Replicas").fill("0")
+        async with outage():
+            await dialog.get_by_role("button", name="Scale").click()
+            await expect(dialog).to_contain_text("the server cannot be reached")
+            await dialog.get_by_role("button", name="Cancel").click()
+        await window.open(f"/list/configmaps?ns={namespace}")
+        await page.get_by_role("button", name="New").click()
+        async with outage():
+            await dialog.get_by_role("button", name="Apply").click()
+            await expect(dialog).to_contain_text("the server cannot be reached")
+        assert cluster.world.client.read(resources.DEPLOYMENTS, "belated", namespace)["spec"]["replicas"] == 1
+
+
 async def test_pages_keep_their_state_in_an_outage_and_catch_up_at_once(cluster, chromium):
     async with (
         own_namespace(cluster, "outage") as namespace,

@@ -112,7 +112,7 @@ function targetOf({ text, at, value }, otherwise) {
 
 /** A dry run needs no right to read. Other refusals, such as of a port that the object itself has taken, leave the question open. */
 function exists(target) {
-  const read = () => call(pathOf(target.kind, target.namespace, target.name)).then(() => true, () => false);
+  const read = () => call(pathOf(target.kind, target.namespace, target.name), { waits: false }).then(() => true, () => false);
   return post(target, "All").then(() => false, (error) => error.reason === "AlreadyExists" || read());
 }
 

@@ -84,7 +84,7 @@ async function save(path, { base, text }, latest, { dryRun, overruled }) {
       return [];
     } catch (error) {
       if (error.code !== 409 || tries === TRIES) throw error;
-      latest = write(await call(path));
+      latest = write(await call(path, { waits: false }));
     }
   }
 }

@@ -9,7 +9,7 @@ export async function stakesOf({ kind }, { metadata, spec }, change) {
   if (!namespace && kind !== "Node") return [];
   const unknown = (why) => [{ claim: "", text: `What this does to volumes could not be checked: ${why}` }];
   try {
-    const { items, unseen } = await call("/kybern/v1/summaries/stakes", { query: { ...change, namespace, kind, name: metadata.name } });
+    const { items, unseen } = await call("/kybern/v1/summaries/stakes", { query: { ...change, namespace, kind, name: metadata.name }, waits: false });
     const mayHaveClaims = kind === "Namespace" || kind === "Node" || /"(volumeName|claimName|claimRef|volumeClaimTemplates)"/.test(JSON.stringify(spec ?? {}));
     return unseen.length && mayHaveClaims ? unknown(`you may not list ${unseen.join(" or ")}.`) : items;
   } catch (error) {

@@ -237,3 +237,42 @@ async def test_a_double_click_or_a_press_during_the_request_sends_nothing_more(b
     await following.fulfill(status=204)
     assert following.request.method == "GET"
     await expect(restart).to_be_enabled()
+
+
+async def test_an_edit_can_be_copied_when_its_object_cannot_be_read(browse, cluster, namespace):
+    window = await browse(await token(cluster.world, "expelled", "edit", namespace))
+    window.refusals.add(403)
+    await window.page.route_web_socket("**/configmaps?*", (watches := asyncio.Queue()).put_nowait)
+    page = await window.open(f"/show/configmaps/{namespace}/notes?tab=yaml")
+    text = await replace(page, "a: one", "a: unsaved")
+    await page.route("**/configmaps?*", lambda route: route.fulfill(status=403, body="no longer"))
+    # After a restore of the store, a watch ends like this, and the page lists again.
+    (await watches.get()).send('{"type": "ERROR", "object": {"code": 410}}')
+    await expect(page.locator("main")).to_contain_text("no longer")
+    assert await page.locator("textarea").evaluate_all("(all) => all.map((one) => one.value)") == [text]
+
+
+async def test_new_keeps_what_is_typed_during_its_request(browse, namespace):
+    page = await (await browse()).open(f"/list/configmaps?ns={namespace}")
+    await button(page, "New").click()
+    await replace(page, "NAME", "first")
+    requests: asyncio.Queue[Route] = asyncio.Queue()
+    await page.route("**/configmaps?fieldManager=*", requests.put, times=1)
+    await button(page, "Apply").click()
+    held = await requests.get()
+    text = await replace(page, "first", "second")
+    await held.continue_()
+    await expect(page.get_by_role("status").last).to_contain_text("is applied")
+    assert await page.locator("textarea").evaluate_all("(all) => all.map((one) => one.value)") == [text]
+
+
+async def test_new_says_what_was_applied_before_a_refusal(browse, namespace):
+    window = await browse()
+    window.refusals.update((404, 422))
+    page = await window.open(f"/list/configmaps?ns={namespace}")
+    await button(page, "New").click()
+    one = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: %s}\n"
+    await page.locator("textarea").fill("---\n".join(one % name for name in ("good", "BAD")))
+    await button(page, "Apply").click()
+    await expect(page.locator(".marks p")).to_contain_text("Line 7")
+    assert f"Applied so far: ConfigMap good in {namespace}." in await page.locator("dialog").inner_text()

@@ -52,8 +52,8 @@ function Create({ title, start, namespace, close }) {
   const draft = draftOf(title);
   const text = draft?.text ?? start;
   const [{ faults = [], refused, existing = [] }, setOutcome] = useState({});
-  // The texts of the documents that were stored before a later one was refused.
-  const stored = useRef(new Set()).current;
+  // By their texts, the labels of the documents that were stored before a later one was refused.
+  const stored = useRef(new Map()).current;
 
   /** `agreed` has the labels of the objects that may be changed. */
   async function apply(agreed) {
@@ -72,14 +72,16 @@ function Create({ title, start, namespace, close }) {
       if (labels.some((label) => !agreed.includes(label))) return setOutcome({ existing: labels });
       for (current of targets) {
         await (current.exists ? replace(current) : post(current));
-        stored.add(current.text);
+        stored.set(current.text, current.label);
       }
     } catch (error) {
       const beside = marks(current.text, error, current.at);
       return setOutcome({ faults: beside, refused: beside.length ? "" : error.message });
     }
     say(`${plural(documents.length, "object is", "objects are")} applied.`);
-    discard();
+    stored.clear();
+    // What has been typed during the request is a new draft.
+    if ((draftOf(title)?.text ?? start) === text) discard();
   }
 
   function discard() {
@@ -95,6 +97,7 @@ function Create({ title, start, namespace, close }) {
   return html`
     <${Editor} label="Manifest" text=${text} marks=${faults} onInput=${change} />
     ${refused && html`<${Note} tone="bad">${refused}<//>`}
+    ${stored.size > 0 && html`<${Note}>Applied so far: ${[...new Set(stored.values())].join(", ")}.<//>`}
     ${existing.length > 0 && html`<${Note} tone="bad">${existing.join(", ")} ${existing.length > 1 ? "exist" : "exists"} already. Replace the values that this manifest names?<//>`}
     <footer><button onClick=${discard}>${draft ? "Discard" : "Cancel"}</button>
       <button class=${existing.length ? "danger" : "primary"} onClick=${() => whileHeld(() => apply(existing))}>${existing.length ? "Replace" : "Apply"}</button></footer>`;

@@ -63,7 +63,7 @@ export function Edit({ kind, object }) {
   </div>`;
 }
 
-/** The draft of an object that has been deleted, so that its text can still be copied. */
+/** The draft of an object that has been deleted or cannot be read, so that its text can still be copied. */
 export function OrphanedDraft({ kind, namespace, name }) {
   const title = titleOf(kind, namespace, name);
   const draft = draftOf(title);

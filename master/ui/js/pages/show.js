@@ -27,7 +27,7 @@ function Known({ kind, namespace, name }) {
   const pod = { namespace, name: kind.id === "pods" ? name : "" };
   const mayLogs = useAllowed("get", pod.name || hasPods(kind) ? byId.value.get("pods") : null, { ...pod, subresource: "log" });
   const mayShell = useAllowed("create", pod.name ? kind : null, { ...pod, subresource: "exec" });
-  if (error) return html`<h1>${name}</h1><${Failure} error=${error} />`;
+  if (error) return html`<h1>${name}</h1><${Failure} error=${error} /><${OrphanedDraft} kind=${kind} namespace=${namespace} name=${name} />`;
   if (!object && state === "live" && route.value.query.tab === "logs" && (kind.id === "pods" || hasPods(kind))) {
     return html`<h1>${name}</h1><${Note}>There is no ${kind.kind} ${name} (any more). These are the logs that the nodes have kept.<//>
       <${WorkloadLogs} kind=${kind} namespace=${namespace} name=${name} period="86400" />`;

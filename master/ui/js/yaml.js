@@ -6,7 +6,13 @@ export function write(object) {
   const { apiVersion, kind, metadata, ...rest } = object;
   const { managedFields, ...told } = metadata;
   // The server reads YAML 1.1, in which an unquoted yes or on is a boolean.
-  return stringify({ apiVersion, kind, metadata: told, ...rest }, { compat: "yaml-1.1", lineWidth: 0, aliasDuplicateObjects: false });
+  const style = { compat: "yaml-1.1", lineWidth: 0, aliasDuplicateObjects: false, doubleQuotedAsJSON: true };
+  return stringify({ apiVersion, kind, metadata: told, ...rest }, quoteBlanks, style);
+}
+
+/** The library would write a text of blank lines as a block, which loses their spaces. */
+function quoteBlanks(_, value) {
+  return typeof value === "string" && /^\s+$/.test(value) ? parseDocument(JSON.stringify(value)).contents : value;
 }
 
 /** The faults of a text as YAML: [{line, message}]; lines count from 1. */

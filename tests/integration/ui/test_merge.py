@@ -60,7 +60,8 @@ async def test_a_list_that_had_a_name_twice_is_merged_as_a_whole(merged):
 
 
 async def test_texts_reach_the_server_unchanged(merged):
-    texts = {f"k{index}": text for index, text in enumerate(("a\x85b", "\u2028", "a\u2029\nb", "\x7f", "\ta\nb\n"))}
+    odd = ("a\x85b", "\u2028", "a\u2029\nb", "\x7f", "\ta\nb\n", " \n", "  \n  \n", "wait\x85\nnext\n", "\x80")
+    texts = {f"k{index}": text for index, text in enumerate(odd)}
     assert await merged(texts, texts | {"new": "x"}, texts) == texts | {"new": "x"}
     folded = "a: >\n  x\n    y\n     \n  z\n"
     assert await merged({}, folded, {}) == decode_yaml(folded.encode())[0]

@@ -166,6 +166,7 @@ async def test_a_cordon_a_suspension_and_a_pause_are_no_faults(browse, cluster):
             page = await (await browse()).open(f"/?ns={namespace}")
             await expect(page.locator(".application header .badge")).to_have_text(["Suspended", "Paused"])
             await expect(page.get_by_role("heading", level=1)).to_have_text("All is well")
+            await expect(page.locator(".tile", has_text="Nodes")).to_contain_text("healthy, 1 cordoned")
         finally:
             await client.patch(resources.NODES, "n2", {"spec": {"unschedulable": None}})
 

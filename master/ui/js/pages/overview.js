@@ -188,11 +188,13 @@ function Tile({ name, rows, lists, to }) {
   if (waiting) return html`<${TileWithoutFigure} name=${name} error=${waiting.error.value} />`;
   const count = (tone) => rows.filter((row) => row.judged.tone === tone).length;
   const [bad, busy, good] = [count("bad"), count("busy"), count("good")];
+  const idle = Map.groupBy(rows.filter((row) => row.judged.tone === "idle"), (row) => row.judged.word.toLowerCase());
+  const beside = [...idle].map(([word, some]) => `, ${some.length} ${word}`).join("");
   return html`<a class="tile" href=${to}>
     <span class="name">${name}</span>
     <span class="figure">${good.toLocaleString("en")}<span class="of"> of ${(good + busy + bad).toLocaleString("en")}</span></span>
     <span class="small">${bad > 0 && html`<${Badge} tone="bad" word=${`${bad} unhealthy`} />`} ${busy > 0 && html`<${Badge} tone="busy" word=${`${busy} in progress`} />`}
-      ${!bad && !busy && (rows.some((row) => row.unchecked) ? "checking…" : good ? "healthy" : "none")}</span>
+      ${!bad && !busy && (rows.some((row) => row.unchecked) ? "checking…" : good ? "healthy" : "none")}${beside}</span>
   </a>`;
 }
 

@@ -66,7 +66,7 @@ export function Shell() {
 function Outage() {
   if (!outage.value) return null;
   const { cause, since } = outage.value;
-  return html`<div class="outage"><${Note} tone="bad">${cause}. This page shows the cluster as of ${since.toLocaleTimeString()} and
+  return html`<div class="outage"><${Note} tone="bad">${cause}. Nothing on this page is newer than ${since.toLocaleTimeString()}. It
     ${" "}catches up when the master is back.<//></div>`;
 }
 

@@ -5,7 +5,7 @@ import itertools
 
 import pytest
 import pytest_asyncio
-from playwright.async_api import Route, expect
+from playwright.async_api import Route, WebSocketRoute, expect
 
 from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
@@ -242,7 +242,8 @@ async def test_a_double_click_or_a_press_during_the_request_sends_nothing_more(b
 async def test_an_edit_can_be_copied_when_its_object_cannot_be_read(browse, cluster, namespace):
     window = await browse(await token(cluster.world, "expelled", "edit", namespace))
     window.refusals.add(403)
-    await window.page.route_web_socket("**/configmaps?*", (watches := asyncio.Queue()).put_nowait)
+    watches: asyncio.Queue[WebSocketRoute] = asyncio.Queue()
+    await window.page.route_web_socket("**/configmaps?*", watches.put_nowait)
     page = await window.open(f"/show/configmaps/{namespace}/notes?tab=yaml")
     text = await replace(page, "a: one", "a: unsaved")
     await page.route("**/configmaps?*", lambda route: route.fulfill(status=403, body="no longer"))

@@ -40,5 +40,6 @@ async def test_a_failing_probe_is_a_fault_once_the_program_has_had_its_time(runn
     probe = {"tcpSocket": {"port": 80}, "initialDelaySeconds": delay}
     await cluster.patch(PODS, "p", {"spec": {"containers": [{"name": "c", "readinessProbe": probe}]}}, "default")
     told = await cluster.why("pod", "p")
+    assert told.finding is not None
     assert (told.state, told.finding.reason) == (state, "ReadinessProbeFails")
     assert ("still be starting" in told.finding.next.text) == (state == "Waiting")

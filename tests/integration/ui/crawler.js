@@ -76,17 +76,18 @@ async () => {
     return `${button.closest(".object-bar") ? sort.split(" ", 2).join(" ") : button.closest("main") ? sort : "frame"}: ${text}`;
   }
 
-  const queue = new Map([["", "#/"]]);
-  for (const [sort, address] of queue) {
-    visited.add(sort);
+  const queue = new Map([["#/", ""]]);
+  for (const [address, sort] of queue) {
+    if (visited.has(sort)) continue;
     step = location.hash = address;
     await settle();
+    // An event may lead to an object that is gone, whose page does not stand for its kind.
+    if (!/There is no .* \(any more\)/.test(document.querySelector("main").textContent)) visited.add(sort);
     // For a user of one namespace, an object in another one is a case of its own.
     for (const link of all("a[href^='#/']")) {
       const to = link.getAttribute("href");
       const isForeign = /^#\/(show|application)\/[^/]+\/(?!default\/|-\/)/.test(to) && !document.querySelector(".namespace option[value='']");
-      const key = sortOf(to) + (isForeign ? " elsewhere" : "");
-      if (!queue.has(key)) queue.set(key, to);
+      queue.set(to, sortOf(to) + (isForeign ? " elsewhere" : ""));
     }
     await edit();
     const isNew = (button) => button.textContent !== "Log out" && !pressed.has(labelOf(button, sort));

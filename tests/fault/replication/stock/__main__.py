@@ -72,7 +72,9 @@ def _run(cluster: Cluster, clock: Clock, options: argparse.Namespace) -> None:
         # These commits are no part of the later history. The agents switch the write-through on again at the boot.
         visitors = Visitors(members, clock, Path(os.devnull))
         with visitors.visiting():
-            lost = Trial(cluster, clock, visitors, options.source).control()
+            trial = Trial(cluster, clock, visitors, options.source)
+            # The machines' file systems flush their disks every few seconds, and a cut just after that loses nothing.
+            lost = trial.control() or trial.control() or trial.control()
         assert lost, "no row is lost, so this rig would not notice a write that is not durable"
         say(f"{lost} of {len(visitors.commits)} acknowledged rows are lost, as they must be")
 

@@ -38,6 +38,8 @@ def should_evict(pod: Pod) -> bool:
 
 def skip_reason(node: str, nodes: Sequence[Mapping[str, Any]]) -> str:
     """Why draining a node before it is reset would only waste time; empty when it would not."""
+    if all(candidate["metadata"]["name"] != node for candidate in nodes):
+        return "this node is not in the cluster"
     ready = {
         candidate["metadata"]["name"]: not candidate.get("spec", {}).get("unschedulable")
         for candidate in nodes

@@ -9,7 +9,6 @@ import ctypes
 import errno
 import os
 import re
-import signal
 import stat
 import sys
 import tempfile
@@ -23,6 +22,7 @@ from typing import BinaryIO
 # These are the same on x86-64 and arm64.
 _AT_FDCWD = -100
 _RENAME_EXCHANGE = 2
+_SYS_PIDFD_SEND_SIGNAL, _SYS_PIDFD_OPEN = 424, 434
 O_PATH = 0o10000000
 O_TMPFILE = 0o20000000 | os.O_DIRECTORY
 F_SETPIPE_SZ = 1031
@@ -154,6 +154,18 @@ def gateways(routes: Path = Path("/proc/self/net/route")) -> list[IPv4Address]:
     return sorted(IPv4Address(number.to_bytes(4, sys.byteorder)) for number in numbers if number)
 
 
+def _system_call(*numbers: int) -> int:
+    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, numbers))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
+
+
+def pidfd_open(pid: int) -> int:
+    """A descriptor that stands for a process, and is readable once that has ended. Raises OSError."""
+    return _system_call(_SYS_PIDFD_OPEN, pid, 0)
+
+
 def signal_if(pid: int, number: int, is_ours: Callable[[], bool]) -> bool:
     """Send a signal to a process if `is_ours` confirms it; returns whether it was sent.
 
@@ -162,14 +174,10 @@ def signal_if(pid: int, number: int, is_ours: Callable[[], bool]) -> bool:
     Raises:
         OSError: when the process is gone or may not be signalled.
     """
-    if not (hasattr(os, "pidfd_open") and hasattr(signal, "pidfd_send_signal")):
-        if ours := is_ours():
-            os.kill(pid, number)
-        return ours
-    descriptor = os.pidfd_open(pid)
+    descriptor = pidfd_open(pid)
     try:
         if ours := is_ours():
-            signal.pidfd_send_signal(descriptor, number)
+            _system_call(_SYS_PIDFD_SEND_SIGNAL, descriptor, number, 0, 0)
         return ours
     finally:
         os.close(descriptor)

@@ -92,11 +92,11 @@ class Haproxy:
 
     @contextlib.contextmanager
     def notifying_of_end(self, notify: Callable[[], None]) -> Iterator[None]:
-        """Call `notify` if the main process ends during the block. Without pidfds, the caller has only `running`."""
+        """Call `notify` if the main process ends during the block."""
         with contextlib.ExitStack() as stack:
-            if hasattr(os, "pidfd_open") and (pid := self._pid()) is not None:
+            if (pid := self._pid()) is not None:
                 with contextlib.suppress(OSError):
-                    stack.callback(os.close, descriptor := os.pidfd_open(pid))
+                    stack.callback(os.close, descriptor := linux.pidfd_open(pid))
                     loop = asyncio.get_running_loop()
                     loop.add_reader(descriptor, notify)
                     stack.callback(loop.remove_reader, descriptor)

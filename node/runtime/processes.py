@@ -1,14 +1,17 @@
-"""Signals a container's processes without being misled by pid reuse."""
+"""Signals and awaits a container's processes without being misled by pid reuse."""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import os
 import re
 import signal
 import time
 from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 
-from kybern.linux import signal_if
+from kybern.linux import pidfd_open, signal_if
 from node import processes
 
 # Seconds in which parents may collect the children that were killed: for each generation, and for all.
@@ -41,6 +44,17 @@ def kill_member(pid: int, container_id: str, number: int = signal.SIGKILL) -> bo
         return signal_if(pid, number, lambda: is_member(pid, container_id))
     except OSError:
         return False
+
+
+async def end_of_member(pid: int, container_id: str) -> None:
+    """Wait while a process of this container runs. It returns at once if the number is not one of its processes."""
+    with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
+        stack.callback(os.close, descriptor := pidfd_open(pid))
+        if is_member(pid, container_id):
+            loop, ended = asyncio.get_running_loop(), asyncio.Event()
+            loop.add_reader(descriptor, ended.set)
+            stack.callback(loop.remove_reader, descriptor)
+            await ended.wait()
 
 
 def kill_all(container_ids: Collection[str]) -> None:

@@ -7,6 +7,7 @@ import asyncio
 from kybern.pb.cri import runtime_pb2 as pb
 from node.runtime.cri import convert
 from node.runtime.interface import ContainerRuntimeError
+from node.runtime.processes import end_of_member
 from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient, ignore_not_found
 
 
@@ -37,6 +38,8 @@ class Statuses:
 
     async def exit_code(self, container_id: str) -> int:
         """Wait for the end of a container, and return its exit code."""
+        await end_of_member(await self.pid(container_id), container_id)
+        # The runtime learns of the end a moment later.
         delay = 0.01
         while (status := await self.read(container_id)).state == pb.CONTAINER_RUNNING:
             await asyncio.sleep(delay)

@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -22,6 +22,7 @@ import msgspec
 
 from kybern.linux import open_regular, pinned
 from node.runtime.interface import ContainerRuntimeError, LogOptions
+from node.runtime.logs.changes import folder_changes
 from node.runtime.logs.lines import stamp
 
 # Few threads of their own: users decide how many logs are read, and that must delay nothing but logs.
@@ -29,8 +30,8 @@ _READERS = ThreadPoolExecutor(4, thread_name_prefix="logs")
 _CHUNK_SIZE = 64 * 1024
 # Of a line that is not complete yet, so much is held back.
 _MAX_HELD_BYTES = 64 * 1024
-# Seconds between looks at a log that is followed.
-_POLL_INTERVAL = 0.1
+# Seconds between looks at a followed log that keeps changing, so that its lines are read in batches.
+_MIN_LOOK_INTERVAL = 0.1
 _FRACTION_DIGITS = 9
 _ATTEMPT = re.compile(r"\d+\.log")
 _ROTATED = re.compile(r"\.(\d+|\d{8}-\d{6})")
@@ -118,30 +119,28 @@ async def read(
     decode = only(decode, options.stream) if options.stream else decode
     left, loop = options.limit_bytes, asyncio.get_running_loop()
     end = asyncio.ensure_future(ended()) if options.follow else None
-    reader: LogReader | None = None
+    changes = folder_changes()
     try:
-        reader = await loop.run_in_executor(_READERS, LogReader, path, decode, options)
-        while left is None or left > 0:
-            # Asked before reading: what was written until the end is read after it.
-            last = end is None or end.done()
-            while (data := await loop.run_in_executor(_READERS, reader.read)) is not None:
-                data = data[:left]
-                if data:
-                    yield data
-                if left is not None:
-                    left -= len(data)
-                    if left <= 0:
+        opening = loop.run_in_executor(_READERS, LogReader, path, decode, options)
+        with closing(await opening) as reader, changes.following():
+            while left is None or left > 0:
+                # Both are set up before reading, so that nothing is missed that is written meanwhile.
+                last = end is None or end.done()
+                with nullcontext() if last else changes.next_in(path.parent) as change:
+                    while (data := await loop.run_in_executor(_READERS, reader.read)) is not None:
+                        if data := data[:left]:
+                            yield data
+                        if left is not None and (left := left - len(data)) <= 0:
+                            return
+                    if end is None or change is None:
+                        if data := reader.unfinished()[:left]:
+                            yield data
                         return
-            if last:
-                if data := reader.unfinished()[:left]:
-                    yield data
-                return
-            await asyncio.sleep(_POLL_INTERVAL)
+                    await asyncio.wait({end}, timeout=_MIN_LOOK_INTERVAL)
+                    await asyncio.wait({end, change}, return_when=asyncio.FIRST_COMPLETED)
     except OSError as error:
         raise ContainerRuntimeError(f"the log {path} cannot be read: {error.strerror}") from error
     finally:
-        if reader is not None:
-            reader.close()
         if end is not None:
             end.cancel()
             await asyncio.wait({end})

@@ -14,6 +14,7 @@ import pytest
 from node.runtime.interface import LogOptions
 from node.runtime.logs import reader
 from node.runtime.logs.reader import LogEntry, LogReader, cri, json_file, parts, utc
+from tests.waiting import eventually_async
 
 AT = "2026-01-01T12:00:0{}.5Z"
 
@@ -118,6 +119,67 @@ def test_following_ends_with_the_container(log: Path) -> None:
         return seen
 
     assert asyncio.run(steps()) == b"end\n"
+
+
+async def test_followers_of_a_silent_log_wait_until_it_is_written_or_rotated(
+    log: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reader, "_MIN_LOOK_INTERVAL", 0.001)
+    read, looks = LogReader.read, []
+
+    def counted(self: LogReader) -> bytes | None:
+        looks.append(self)
+        return read(self)
+
+    monkeypatch.setattr(LogReader, "read", counted)
+    descriptors = len(list(Path("/proc/self/fd").iterdir()))  # noqa: ASYNC240
+    ended = asyncio.Event()
+
+    async def end() -> None:
+        await ended.wait()
+
+    followers = [reader.read(log, json_file, LogOptions(follow=True, tail_lines=0), end) for _ in range(3)]
+    lines = asyncio.gather(*map(anext, followers))
+    await eventually_async(lambda: len(looks) >= 3, "each follower has looked")
+    await asyncio.sleep(0.1)
+    assert len(looks) == 3
+    _append(log, "written\n")
+    assert await lines == [b"written\n"] * 3
+    lines = asyncio.gather(*map(anext, followers))
+    await asyncio.sleep(0.1)
+    _rotate(log)
+    await asyncio.sleep(0.1)
+    _append(log, "rotated\n")
+    assert await lines == [b"rotated\n"] * 3
+    ended.set()
+    assert [piece for follower in followers async for piece in follower] == []
+    assert len(list(Path("/proc/self/fd").iterdir())) == descriptors  # noqa: ASYNC240
+
+
+async def test_a_log_is_followed_whose_folder_cannot_be_watched_yet(tmp_path: Path) -> None:
+    log, ended = tmp_path / "later/c-json.log", asyncio.Event()
+
+    async def end() -> None:
+        await ended.wait()
+
+    follower = reader.read(log, json_file, LogOptions(follow=True), end)
+    line = asyncio.ensure_future(anext(follower))
+    await asyncio.sleep(0.2)
+    _append(log, "first\n")
+    assert await line == b"first\n"
+    ended.set()
+    assert [piece async for piece in follower] == []
+
+
+def _append(log: Path, text: str) -> None:
+    log.parent.mkdir(exist_ok=True)
+    with log.open("a") as file:
+        file.write(entry(text))
+
+
+def _rotate(log: Path) -> None:
+    log.with_suffix(".log.1").rename(log.with_suffix(".log.2"))
+    log.rename(log.with_suffix(".log.1"))
 
 
 def test_one_stream_alone(tmp_path: Path) -> None:

@@ -2,34 +2,24 @@
 
 from __future__ import annotations
 
-import asyncio
-import zlib
 from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
 from datetime import datetime
 from functools import partial
 
 import msgspec
 from aiohttp import web
-from typing_extensions import override
 
 from kybern.api import offload, work_budget
 from kybern.api.resources import Resource
 from kybern.formats import manifest_yaml
 from master.interface import Listed
-from master.rest.http.deferred_response import write_in_slices
 from master.rest.http.negotiation import Form, wants_yaml
-from master.rest.http.response_encoding import GZIP_LEVEL, accepts_gzip
+from master.rest.http.response_encoding import CHUNK_BYTES, MAX_WHOLE_BYTES, Streamed
 from master.rest.http.responses import JSON_HEADERS, OutputFormat, encode_list, items_encoder, list_envelope, respond
 
-# A list of up to this many bytes is sent at once, and a longer one in pieces of the second size.
-MAX_WHOLE_BYTES = 1 << 20
-CHUNK_BYTES = 256 << 10
 # The bytes and the number of objects whose rows are light enough for the loop. In a worker thread they would take
 # twice as long, and several times while it competes with a busy loop for the GIL.
 _SLICE = 96 << 10, 40
-# Seconds within which a client must take one piece.
-WRITE_TIMEOUT = 60.0
 
 
 async def respond_list(
@@ -60,7 +50,7 @@ async def respond_list(
         if not as_yaml:
             yield b"]}\n"
 
-    return _Streamed(pieces, request, "application/yaml" if as_yaml else JSON_HEADERS["Content-Type"])
+    return Streamed(pieces, request, {**JSON_HEADERS, "Content-Type": "application/yaml"} if as_yaml else JSON_HEADERS)
 
 
 async def _run(encode: Callable[[], bytes], size: int, shape: OutputFormat, count: int) -> bytes:
@@ -81,39 +71,3 @@ def _yaml_items(items: bytes) -> bytes:
     text = manifest_yaml.dump([msgspec.json.decode(b"[%b]" % items)], sort_keys=True)
     # After a block scalar that keeps its trailing newlines, libyaml ends the document.
     return text.removesuffix("...\n" if text.endswith("\n...\n") else "").encode()
-
-
-class _Streamed(web.StreamResponse):
-    """Writes its body when aiohttp finishes it, so a slow reader holds no seat of the request queues."""
-
-    def __init__(
-        self, pieces: Callable[[], AsyncGenerator[bytes, None]], request: web.BaseRequest, content_type: str
-    ) -> None:
-        super().__init__(headers={**JSON_HEADERS, "Content-Type": content_type})
-        self._unsent: Callable[[], AsyncGenerator[bytes, None]] | None = pieces
-        self._client = request.transport
-        self._gzip = request.method == "GET" and accepts_gzip(request.headers.get("Accept-Encoding", ""))
-        if self._gzip:
-            self.headers.extend({"Content-Encoding": "gzip", "Vary": "Accept-Encoding"})
-
-    @override
-    async def write_eof(self, data: bytes = b"") -> None:
-        unsent, self._unsent = self._unsent, None
-        if unsent is not None:
-            compressor = zlib.compressobj(GZIP_LEVEL, wbits=16 + zlib.MAX_WBITS) if self._gzip else None
-            async with aclosing(unsent()) as pieces:
-                async for piece in pieces:
-                    await self._send(await asyncio.to_thread(compressor.compress, piece) if compressor else piece)
-                    # Writing waits only for a slow client, and encrypting a piece takes about a millisecond.
-                    await asyncio.sleep(0)
-            data = compressor.flush() if compressor else b""
-        await super().write_eof(data)
-
-    async def _send(self, piece: bytes) -> None:
-        try:
-            async with asyncio.timeout(WRITE_TIMEOUT):
-                await write_in_slices(self, piece)
-        except TimeoutError:
-            if self._client is not None:
-                self._client.abort()
-            raise ConnectionResetError("the client does not read the response") from None

@@ -1,9 +1,12 @@
-"""Post-processes responses: YAML on request, and compression of large bodies."""
+"""Post-processes responses: YAML on request, compression, and sending large bodies in pieces."""
 
 from __future__ import annotations
 
 import asyncio
 import gzip
+import zlib
+from collections.abc import AsyncGenerator, Callable, Mapping
+from contextlib import aclosing
 from functools import partial
 
 import msgspec
@@ -12,13 +15,19 @@ from typing_extensions import override
 
 from kybern.api import work_budget
 from kybern.formats import manifest_yaml, packing
+from master.rest.http.deferred_response import write_in_slices
 from master.rest.http.negotiation import wants_yaml
 
 # As Kubernetes does: shorter answers are not worth the time.
 _MIN_COMPRESSED_BYTES = 128 * 1024
 # The `kybern` command is often far away, and a new connection carries little more than this in one round trip.
 _MIN_COMPRESSED_FOR_COMMANDS = 8 * 1024
-GZIP_LEVEL = 1
+_GZIP_LEVEL = 1
+# An answer of up to this many bytes is sent at once, and a longer one in pieces of the second size.
+MAX_WHOLE_BYTES = 1 << 20
+CHUNK_BYTES = 256 << 10
+# Seconds within which a client must take one piece.
+_WRITE_TIMEOUT = 60.0
 
 
 async def finish(request: web.BaseRequest, response: web.StreamResponse) -> web.StreamResponse:
@@ -29,14 +38,13 @@ async def finish(request: web.BaseRequest, response: web.StreamResponse) -> web.
         weight = work_budget.to_convert(len(response.body))
         response.body = await work_budget.run(partial(_as_yaml, response.body), weight)
         response.content_type = "application/yaml"
+    if len(response.body) > MAX_WHOLE_BYTES and request.method != "HEAD":
+        # The connection would keep a copy of the whole body until the client has read it.
+        return Streamed(partial(_pieces_of, response.body), request, response.headers, response.status)
     is_command = _accepts(request.headers.get("Accept-Encoding", ""), packing.ENCODING)
-    if (
-        len(response.body) >= (_MIN_COMPRESSED_FOR_COMMANDS if is_command else _MIN_COMPRESSED_BYTES)
-        and request.method == "GET"
-        and "Content-Encoding" not in response.headers
-        and accepts_gzip(request.headers.get("Accept-Encoding", ""))
-    ):
-        response.body = await asyncio.to_thread(gzip.compress, response.body, GZIP_LEVEL)
+    minimum = _MIN_COMPRESSED_FOR_COMMANDS if is_command else _MIN_COMPRESSED_BYTES
+    if len(response.body) >= minimum and _may_compress(request, response):
+        response.body = await asyncio.to_thread(gzip.compress, response.body, _GZIP_LEVEL)
         response.headers["Content-Encoding"] = "gzip"
         response.headers.add("Vary", "Accept-Encoding")
     return response
@@ -44,6 +52,51 @@ async def finish(request: web.BaseRequest, response: web.StreamResponse) -> web.
 
 def _as_yaml(body: bytes) -> bytes:
     return manifest_yaml.dump([msgspec.json.decode(body)], sort_keys=True).encode()
+
+
+async def _pieces_of(body: bytes) -> AsyncGenerator[bytes, None]:
+    for start in range(0, len(body), CHUNK_BYTES):
+        yield body[start : start + CHUNK_BYTES]
+
+
+class Streamed(web.StreamResponse):
+    """Writes its body when aiohttp finishes it, so a slow reader holds no seat of the request queues."""
+
+    def __init__(
+        self,
+        pieces: Callable[[], AsyncGenerator[bytes, None]],
+        request: web.BaseRequest,
+        headers: Mapping[str, str],
+        status: int = 200,
+    ) -> None:
+        super().__init__(status=status, headers=headers)
+        self._unsent: Callable[[], AsyncGenerator[bytes, None]] | None = pieces
+        self._client = request.transport
+        self._gzip = _may_compress(request, self)
+        if self._gzip:
+            self.headers.extend({"Content-Encoding": "gzip", "Vary": "Accept-Encoding"})
+
+    @override
+    async def write_eof(self, data: bytes = b"") -> None:
+        unsent, self._unsent = self._unsent, None
+        if unsent is not None:
+            compressor = zlib.compressobj(_GZIP_LEVEL, wbits=16 + zlib.MAX_WBITS) if self._gzip else None
+            async with aclosing(unsent()) as pieces:
+                async for piece in pieces:
+                    await self._send(await asyncio.to_thread(compressor.compress, piece) if compressor else piece)
+                    # Writing waits only for a slow client, and encrypting a piece takes about a millisecond.
+                    await asyncio.sleep(0)
+            data = compressor.flush() if compressor else b""
+        await super().write_eof(data)
+
+    async def _send(self, piece: bytes) -> None:
+        try:
+            async with asyncio.timeout(_WRITE_TIMEOUT):
+                await write_in_slices(self, piece)
+        except TimeoutError:
+            if self._client is not None:
+                self._client.abort()
+            raise ConnectionResetError("the client does not read the response") from None
 
 
 class Download(web.StreamResponse):
@@ -60,9 +113,9 @@ class Download(web.StreamResponse):
         await super().write(await packing.blocks_of(memoryview(data)) if self._packs else data)
 
 
-def accepts_gzip(header: str) -> bool:
-    """Whether an Accept-Encoding header allows gzip."""
-    return _accepts(header, "gzip")
+def _may_compress(request: web.BaseRequest, response: web.StreamResponse) -> bool:
+    is_plain = request.method == "GET" and "Content-Encoding" not in response.headers
+    return is_plain and _accepts(request.headers.get("Accept-Encoding", ""), "gzip")
 
 
 def _accepts(header: str, encoding: str) -> bool:

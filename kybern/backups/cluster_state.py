@@ -22,6 +22,7 @@ from kybern.backups import archives
 from kybern.backups.errors import BackupError
 from kybern.backups.restic import Restic
 from kybern.client.encrypted import REGISTRY, Keyring
+from kybern.client.paging import pages
 from kybern.client.store import StoreClient
 from kybern.document import Document
 from kybern.formats.snapshots import KeyLine
@@ -35,7 +36,6 @@ IMAGES_TAG = "images"
 IMAGES_KEYS = b"/kybern/images/"
 _FILES = "files/"
 _KEYS = "keys/"
-_PAGE_SIZE = 200
 # Only Kybern's own key ranges are saved, because an external etcd may also hold other programs' keys.
 _RANGES = ((b"/kybern/", b"/kybern0"), (REGISTRY, b"/registry0"))
 
@@ -133,15 +133,11 @@ async def write_state(out: IO[bytes], files: Mapping[str, bytes], store: StoreCl
     revision, number, values = await store.revision(), 0, []
     encoder = msgspec.json.Encoder()
     for first, end in _RANGES:
-        start, more = first, True
-        while more:
-            page = await store.range(start, end, limit=_PAGE_SIZE, revision=revision)
+        async for page in pages(store, first, end, revision):
             lines = encoder.encode_lines([KeyLine(pair.key, pair.value) for pair in page.items if not pair.lease])
             values += [pair.value for pair in page.items if pair.key.startswith(wanted)]
             number += 1
             await asyncio.to_thread(out.write, archives.member(f"{_KEYS}{number:06}.jsonl", lines))
-            more = page.more
-            start = page.items[-1].key + b"\0" if more else end
     await asyncio.to_thread(out.write, archives.END)
     await asyncio.to_thread(out.flush)
     return values

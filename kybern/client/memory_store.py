@@ -26,6 +26,7 @@ from kybern.client.store import (
     Target,
     TxnResult,
     WatchBatch,
+    fitting_a_page,
 )
 
 
@@ -73,7 +74,7 @@ class MemoryStore(StoreClient):
         view = self._keys if revision in (0, self._revision) else self._at(revision)
         keys = [start] if end is None else list(view.irange(start, None if end == b"\0" else end, (True, False)))
         items = [view[k] for k in keys if k in view]
-        cut = items[:limit] if limit else items
+        cut = items[: fitting_a_page(len(item.value) for item in items[:limit])] if limit else items
         return RangeResult(cut, self._revision, more=len(cut) < len(items), count=len(items))
 
     @override

@@ -17,9 +17,9 @@ from dataclasses import dataclass
 import msgspec
 
 from kybern.client.encrypted import REGISTRY, Keyring, problem, sealed_with
+from kybern.client.paging import MAX_KEYS
 from kybern.client.store import Compare, Delete, Get, KeyValue, Put, StoreClient, Target, prefix_end
 
-_PAGE_SIZE = 500
 _PREFIX = b"/kybern/encryption/"
 # This key exists once the masters have rewritten the Secrets. A snapshot or a backup from before that lacks it.
 _REWRITTEN = _PREFIX + b"rewritten"
@@ -113,7 +113,7 @@ async def reencrypt(store: StoreClient, keyring: Keyring, *, rewrite: bool) -> R
 async def _objects(store: StoreClient) -> AsyncIterator[KeyValue]:
     start = REGISTRY
     while True:
-        page = await store.range(start, prefix_end(REGISTRY), limit=_PAGE_SIZE)
+        page = await store.range(start, prefix_end(REGISTRY), limit=MAX_KEYS)
         for pair in page.items:
             yield pair
         if not page.more:

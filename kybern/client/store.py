@@ -6,12 +6,17 @@ memory, for tests and simulations). Keys and values are bytes; revisions are the
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
+from itertools import accumulate
 from typing import Protocol
 
 from kybern.struct import Frozen
+
+PAGE_BYTES = 2 << 20
+# The gRPC header with which a client asks kybern-store for such pages. Other clients get as many keys as from etcd.
+SHORT_PAGES = "kybern-short-pages"
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +148,8 @@ class StoreClient(Protocol):
     async def range(self, start: bytes, end: bytes | None = None, *, limit: int = 0, revision: int = 0) -> RangeResult:
         """Read the keys in [start, end), or only `start` if `end` is None. Linearizable if `revision` is 0.
 
+        With a `limit`, the answer also ends with the key that brings it to PAGE_BYTES, except on an external etcd.
+
         Raises:
             CompactedError: when `revision` is no longer kept.
         """
@@ -181,6 +188,15 @@ class StoreClient(Protocol):
     async def close(self) -> None:
         """Close the connections."""
         ...
+
+
+def fitting_a_page(sizes: Iterable[int]) -> int:
+    """How many values of these sizes make a page, which ends with the value that brings it to PAGE_BYTES."""
+    count = 0
+    for count, total in enumerate(accumulate(sizes), 1):
+        if total >= PAGE_BYTES:
+            return count
+    return count
 
 
 def prefix_end(prefix: bytes) -> bytes:

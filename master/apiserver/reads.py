@@ -14,11 +14,12 @@ from kybern.api.errors import Cause, CauseType, StatusError
 from kybern.api.metadata import encode, splice_resource_version
 from kybern.api.resources import EVENTS, Resource
 from kybern.client.interface import EventType, WatchEvent
+from kybern.client.paging import MAX_KEYS
 from kybern.client.store import KeyValue, prefix_end
 from master.apiserver.registry.context import ServerContext
 from master.apiserver.writes.scale import scale_bytes
 from master.interface import Listed, ListOptions, Target, WatchOptions
-from master.storage import keys, paging
+from master.storage import keys
 from master.storage.cache.resource import ResourceCache, Snapshot
 from master.storage.cache.selection import Selection
 from master.storage.cache.watcher import MAX_BATCH_BYTES
@@ -152,10 +153,7 @@ class Reader:
         latest = await self._context.storage.revision()
         if revision > latest:
             await self._context.cacher.reached(revision)
-        cache = self._context.cacher.of(selection.resource)
-        # The objects were probably about as large then as they are now.
-        everything = Selection(selection.resource, selection.namespace)
-        count, size = paging.limit_for(entry.length for entry in cache.candidates(everything, after)), 0
+        count, size = MAX_KEYS, 0
         while True:
             if limit and selection.everything:
                 count = min(count, limit - len(items))
@@ -176,7 +174,7 @@ class Reader:
                     return Listed([e.raw for e in items], revision, token, remaining)
             if not page.more:
                 return Listed([e.raw for e in items], revision)
-            start, count = page.items[-1].key + b"\0", paging.limit_after(page)
+            start = page.items[-1].key + b"\0"
 
     def _read(self, selection: Selection, pair: KeyValue) -> Entry | None:
         resource = selection.resource

@@ -10,6 +10,7 @@ import msgspec
 
 from kybern.api import errors
 from kybern.api.records.ages import Age
+from kybern.client.paging import pages
 from kybern.client.store import (
     CompactedError,
     Compare,
@@ -30,7 +31,6 @@ from kybern.struct import replace as changed
 from master.images.expiry import BackupNeeds, Tag
 from master.images.keys import BACKUP_NEEDS, EVER_PUSHED, IMAGES, UPLOADS
 
-_PAGE = 200
 # Seconds that a push may take from the end of an upload until its image has a name. After that it uploads again.
 _UPLOAD_TTL = 6 * 3600
 _CHANGED = Put(EVER_PUSHED, b"true", reserve=True)
@@ -141,18 +141,14 @@ class Catalog:
         images: list[PushedImage] = []
         unreadable: list[str] = []
         start = IMAGES + prefix.encode()
-        end, revision = prefix_end(start), 0
-        while True:
-            with _store_errors():
-                page = await self._store.range(start, end, limit=_PAGE, revision=revision)
-            for pair in page.items:
-                if (image := _decode(pair)) is not None:
-                    images.append(image)
-                else:
-                    unreadable.append(pair.key.removeprefix(IMAGES).decode(errors="replace"))
-            if not page.more:
-                return images, unreadable
-            start, revision = page.items[-1].key + b"\0", revision or page.revision
+        with _store_errors():
+            async for page in pages(self._store, start, prefix_end(start)):
+                for pair in page.items:
+                    if (image := _decode(pair)) is not None:
+                        images.append(image)
+                    else:
+                        unreadable.append(pair.key.removeprefix(IMAGES).decode(errors="replace"))
+        return images, unreadable
 
 
 def _key(name: Reference) -> bytes:

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from kybern import command, pki
 from kybern.client.etcd import EtcdClient
+from kybern.client.paging import pages
 from kybern.client.store import KeyValue, StoreRefusedError, StoreUnavailableError
 from kybern.config.loading import dump
 from kybern.config.models import StoreConfig, Tls
@@ -28,7 +29,6 @@ HOST = "127.0.0.1"
 _NAME = "scratch"
 # Seconds. A large store takes a while to load.
 _START_TIMEOUT = 300.0
-_PAGE_SIZE = 1000
 _RANGE_START = b"\0"
 _RANGE_END = b"\xff" * 8
 
@@ -56,12 +56,8 @@ async def read_all_keys(addresses: list[str], tls: Tls) -> dict[bytes, KeyValue]
     client = EtcdClient(addresses, tls)
     keys: dict[bytes, KeyValue] = {}
     try:
-        start, revision, more = _RANGE_START, 0, True
-        while more:
-            page = await client.range(start, _RANGE_END, limit=_PAGE_SIZE, revision=revision)
+        async for page in pages(client, _RANGE_START, _RANGE_END):
             keys |= {item.key: item for item in page.items}
-            revision, more = page.revision, page.more
-            start = page.items[-1].key + b"\0" if page.items else start
     except (StoreUnavailableError, StoreRefusedError) as error:
         raise UserError(f"the store at {', '.join(addresses)} does not answer: {error}") from error
     finally:

@@ -35,6 +35,7 @@ from kybern.client.etcd.messages import range_result, swap_of, swap_result, txn_
 from kybern.client.etcd.pipe import PipeClient, PipeUnsupportedError
 from kybern.client.etcd.watching import Watching
 from kybern.client.store import (
+    SHORT_PAGES,
     CompactedError,
     Compare,
     Operation,
@@ -52,6 +53,7 @@ from kybern.pb.etcd import cluster_pb2, kv_pb2, kv_pb2_grpc, lease_pb2, maintena
 A = TypeVar("A")
 R = TypeVar("R", bound=Message)
 
+_METADATA = (*REQUIRE_LEADER, (SHORT_PAGES, "true"))
 _REVISION = kv_pb2.RangeRequest(key=b"\0", count_only=True)
 
 
@@ -246,7 +248,7 @@ class EtcdClient(StoreClient):
                 request_serializer=_encode,
                 response_deserializer=response.FromString,
             )
-            return await multicallable(request, metadata=REQUIRE_LEADER, timeout=self._timeout)
+            return await multicallable(request, metadata=_METADATA, timeout=self._timeout)
 
         return await self._attempts(call, repeatable=repeatable)
 

@@ -14,9 +14,10 @@ from kybern.api import errors
 from kybern.api.errors import Cause, StatusError
 from kybern.api.resources import EVENTS, NODES, Registry, Resource
 from kybern.backoff import Backoff
+from kybern.client.paging import pages
 from kybern.client.store import Change, CompactedError, StoreUnavailableError, prefix_end
 from kybern.clock import Clock, SystemClock, until_tick
-from master.storage import keys, paging
+from master.storage import keys
 from master.storage.cache import history
 from master.storage.cache.backfill import backfill
 from master.storage.cache.packed import PackedEvent
@@ -106,15 +107,12 @@ class Cacher:
         """The stored objects of a resource, and the revision at which they were read."""
         loaded: list[Entry] = []
         # At the watch's revision: from a later one, the changes that are still on their way would turn objects back.
-        start, revision, limit = cache.prefix, self.revision, paging.MIN_KEYS
-        while True:
-            page = await self._storage.range(start, prefix_end(cache.prefix), limit=limit, revision=revision)
+        revision = self.revision
+        async for page in pages(self._storage, cache.prefix, prefix_end(cache.prefix), revision):
             revision = revision or page.revision
             entries = (_entry(cache, pair.key, Change(pair, None)) for pair in page.items)
             loaded += [entry for entry in entries if entry is not None]
-            if not page.more:
-                return loaded, revision
-            start, limit = page.items[-1].key + b"\0", paging.limit_after(page)
+        return loaded, revision
 
     def shrink(self, resource: Resource) -> None:
         """Forget the objects of a resource that is no longer served; its watches end."""
@@ -309,18 +307,14 @@ class Cacher:
         for resource_cache in self._caches.values():
             for key in list(resource_cache.unreadable):
                 resource_cache.set_unreadable(key, None)
-        start, revision, limit = keys.REGISTRY, 0, paging.MIN_KEYS
-        while True:
-            page = await self._storage.store.range(start, prefix_end(keys.REGISTRY), limit=limit, revision=revision)
+        revision = 0
+        async for page in pages(self._storage.store, keys.REGISTRY, prefix_end(keys.REGISTRY)):
             revision = revision or page.revision
             for pair in page.items:
                 cache = self._cache_of(pair.key)
                 entry = _entry(cache, pair.key, Change(pair, None)) if cache else None
                 if cache is not None and entry is not None:
                     by_prefix[cache.prefix].append(entry)
-            if not page.more:
-                break
-            start, limit = page.items[-1].key + b"\0", paging.limit_after(page)
         for prefix, entries in by_prefix.items():
             # A custom resource may have gone meanwhile.
             if prefix in self._caches:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
+from kybern.client.store import SHORT_PAGES, fitting_a_page
 from kybern.pb.etcd import kv_pb2
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 from store.mvcc.errors import StoreError
@@ -44,6 +47,9 @@ class KvService:
         if not request.serializable:
             await self._core.raft.read_barrier()
         outcome = _checked(await find(self._core, request))
+        if request.limit > 0 and any(key == SHORT_PAGES for key, _ in context.invocation_metadata() or ()):
+            records = outcome.records[: fitting_a_page(len(record.value) for record in outcome.records)]
+            outcome = replace(outcome, records=records, more=outcome.more or len(records) < len(outcome.records))
         return await encode(self._core, outcome, self._core.header(outcome.revision))
 
     async def put(self, request: kv_pb2.PutRequest, context: Context) -> kv_pb2.PutResponse:

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 import yaml
+from aiohttp.http_writer import StreamWriter
 
 from kybern.api.errors import StatusError
 from kybern.api.kinds.rbac import ROLE_BINDINGS, ROLES
@@ -29,7 +30,7 @@ from master.apiserver.grpc import write_stream
 from master.apiserver.request_info import RequestInfo
 from master.interface import User
 from master.rest import lists
-from master.rest.http import uploads
+from master.rest.http import response_encoding, uploads
 from master.storage.entry import Entry
 from tests.integration.apiserver.api import Api, config_map
 from tests.integration.apiserver.audit_logs import MAPS, audit_log, events
@@ -125,6 +126,29 @@ async def test_streamed_list_equals_the_whole_one(
     assert documents[0] == documents[1] == documents[2]
 
 
+@pytest.mark.parametrize("encoding", ["identity", "gzip"])
+async def test_large_document_is_handed_to_the_connection_in_pieces(
+    served: Served, monkeypatch: pytest.MonkeyPatch, encoding: str
+) -> None:
+    async with served.session() as session:
+        whole = await session.get("/openapi/v2")
+        body = await whole.read()
+        monkeypatch.setattr(response_encoding, "MAX_WHOLE_BYTES", len(body) - 1)
+        write, written = StreamWriter._write, []
+
+        def recorded(writer: StreamWriter, chunk: bytes) -> None:
+            written.append(len(chunk))
+            write(writer, chunk)
+
+        monkeypatch.setattr(StreamWriter, "_write", recorded)
+        monkeypatch.setattr(StreamWriter, "_writelines", lambda writer, parts: recorded(writer, b"".join(parts)))
+        response = await session.get("/openapi/v2", headers={"Accept-Encoding": encoding})
+        assert await response.read() == body
+    assert response.headers["ETag"] == whole.headers["ETag"]
+    assert response.headers.get("Content-Encoding", "identity") == encoding
+    assert max(written) < 70_000 < len(body)
+
+
 async def test_store_is_read_in_pages_bounded_in_bytes(
     api: Api, store: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -146,7 +170,7 @@ async def test_store_is_read_in_pages_bounded_in_bytes(
         second = await restarted.list(CONFIG_MAPS, limit=500, continue_token=first.continue_token)
         third = await restarted.list(CONFIG_MAPS, limit=500, continue_token=second.continue_token)
     assert [len(second.items), second.remaining, len(third.items), third.continue_token] == [34, 5, 5, ""]
-    assert max(sizes_read) < 9_000_000
+    assert max(sizes_read) < 3_100_000
 
 
 async def test_slow_sender_is_limited_in_bytes_and_time(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,6 +12,7 @@ import pytest
 
 from kybern.client.etcd import EtcdClient
 from kybern.client.memory_store import MemoryStore
+from kybern.client.paging import pages
 from kybern.client.store import (
     Change,
     CompactedError,
@@ -289,3 +290,18 @@ async def test_revision_read_is_linearizable(store: Store) -> None:
         return await client.revision() >= written
 
     assert all(await asyncio.gather(*(write_and_ask(n) for n in range(50))))
+
+
+@pytest.mark.parametrize("store", ["memory", "ours"], indirect=True)
+async def test_pages_are_bounded_in_bytes_where_large_values_follow_small_ones(store: Store) -> None:
+    stored = {key(f"a{n:03}"): b"small" for n in range(100)} | {key(f"b{n:03}"): bytes(700_000) for n in range(10)}
+    for name, value in stored.items():
+        await store.client.txn([], [Put(name, value)])
+    read = [page.items async for page in pages(store.client, PREFIX, END)]
+    assert [len(items) for items in read] == [103, 3, 3, 1]
+    assert {pair.key: pair.value for items in read for pair in items} == stored
+    assert len((await store.client.range(PREFIX, END)).items) == 110
+    if store.endpoint is not None:
+        # Other clients get what etcd would give them.
+        listed = await etcdctl(store.endpoint, "get", "--prefix", "--limit=110", PREFIX.decode())
+        assert listed.out.count(PREFIX.decode()) == 110

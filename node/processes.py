@@ -25,6 +25,8 @@ class Process(NamedTuple):
     parent: int
     session: int
     ticks: int
+    # When it was started, in ticks since the boot.
+    started: int = 0
 
 
 def read(pid: int) -> Process | None:
@@ -32,9 +34,19 @@ def read(pid: int) -> Process | None:
     try:
         # The program's name comes before these fields, and may hold any character.
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-        return Process(pid, fields[0].decode(), int(fields[1]), int(fields[3]), int(fields[11]) + int(fields[12]))
+        ticks = int(fields[11]) + int(fields[12])
+        return Process(pid, fields[0].decode(), int(fields[1]), int(fields[3]), ticks, int(fields[19]))
     except (OSError, IndexError):
         return None
+
+
+def own_memory(pid: int) -> int:
+    """The resident bytes of a process, without those of files; 0 if it has ended."""
+    try:
+        _, resident, shared, *_ = map(int, Path(f"/proc/{pid}/statm").read_text(encoding="ascii").split())
+    except OSError:
+        return 0
+    return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
 
 
 def all_pids() -> list[int]:

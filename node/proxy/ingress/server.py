@@ -1,6 +1,6 @@
 """Serves Ingresses and Gateways with HAProxy. Reads informers and Secrets, writes HAProxy's files and events, runs it.
 
-Changes other than of endpoints trigger a reload; open connections finish on the old configuration.
+A change that HAProxy cannot take by commands triggers a reload; open connections finish on the old configuration.
 Compiling and writing happen in a thread.
 """
 
@@ -18,7 +18,7 @@ from kybern import reasons
 from kybern.api.records.ingress.host_ownership import reservations_of
 from kybern.api.records.ingress.ingress_annotations import auth_secret
 from kybern.api.records.ingress.route_claims import created_at
-from kybern.api.types import Service, acme
+from kybern.api.types import Namespace, Service, acme
 from kybern.api.types.acme import AcmeTable
 from kybern.api.types.base import Object, ObjectMeta
 from kybern.api.types.gateways import ENTRY, GROUP, TABLE, RoutingTable
@@ -144,8 +144,9 @@ class IngressServer:
         self._problem: str | None = None
         # Called when `problem` has changed.
         self.on_change: Callable[[], None] = lambda: None
-        watched = (self._ingresses, self._classes, self._namespaces, *self._tables)
+        watched = (self._ingresses, self._classes, *self._tables)
         self._endings = [informer.on_change(lambda old, new: self._wake.set()) for informer in watched]
+        self._endings.append(self._namespaces.on_change(self._on_namespace))
         self._endings.append(self._shared.services.on_change(self._on_service))
         self._endings += self._shared.on_service_change(self._on_endpoints)
         self._watch = ReachWatch(informers, self._cluster, self._reach, self._on_endpoints)
@@ -171,6 +172,10 @@ class IngressServer:
         if problem != self._problem:
             self._problem = problem
             self.on_change()
+
+    def _on_namespace(self, old: Namespace | None, new: Namespace | None) -> None:
+        if reservations_of(filter(None, [old])) != reservations_of(filter(None, [new])):
+            self._wake.set()
 
     def _on_service(self, old: Service | None, new: Service | None) -> None:
         if self._services is None or any(self._services.depends_on(s) for s in (old, new) if s is not None):
@@ -325,6 +330,9 @@ class IngressServer:
         files = await asyncio.to_thread(self._compile, snapshot, self._rejected.keys())
         if files == self._loaded and not self._loader.stale:
             return files
+        if await self._loader.adjust(files):
+            self._loaded = files
+            return files
 
         async def check(sources: Sequence[Source]) -> str:
             rejected = versions.keys() - set(sources)
@@ -336,7 +344,7 @@ class IngressServer:
             self._rejected |= {source: (versions[source], error) for source, error in refused.items()}
             files = await asyncio.to_thread(self._compile, snapshot, self._rejected.keys())
         if files != self._loaded or self._loader.stale:
-            await self._loading(self._loader.switch(await asyncio.to_thread(self._folder.stage, files)))
+            await self._loading(self._loader.switch(files))
             self._loaded = files
             log.info("serving %d Ingresses and %d HTTPRoutes", len(snapshot.ingresses), len(snapshot.table.routes))
         return files

@@ -112,10 +112,11 @@ class Proxy:
         data = {field: b64encode(pem).decode() for field, pem in pems.items()}
         self.client.put(resources.SECRETS, {"metadata": {"namespace": namespace, "name": name}, "data": data})
 
-    async def settle(self) -> None:
-        """Wait until all changes so far are served."""
-        host = f"v{self.tick()}.marker"
-        self.ingress("marker/marker", f"{host}/", annotations={f"{NGINX}ssl-redirect": "false"})
+    async def settle(self, *, reload: bool = True) -> None:
+        """Wait until all changes so far are served. A timeout that no backend has had yet makes HAProxy reload."""
+        number = self.tick()
+        host, timeout = f"v{number}.marker", {f"{NGINX}proxy-read-timeout": str(1000 + number)} if reload else {}
+        self.ingress("marker/marker", f"{host}/", annotations={f"{NGINX}ssl-redirect": "false", **timeout})
 
         async def served() -> bool:
             # The old worker takes a few more connections while the new one starts.

@@ -90,7 +90,8 @@ class ReachWatch:
             self._reach.labels.pop(_key(old).name, None)
         elif self._reach.labels.get(new.name) != new.metadata.labels:
             self._reach.labels[new.name] = new.metadata.labels
-            self._on_change(None)
+            if new.name in self._reach.labels_in_use:
+                self._on_change(None)
 
     def _on_node(self, old: Node | None, new: Node | None) -> None:
         if old is None or new is None or _addresses(old) != _addresses(new):

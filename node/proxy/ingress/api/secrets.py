@@ -38,6 +38,8 @@ class TlsSecrets:
         self._watches: dict[Key, tuple[Informer[Secret], asyncio.Task[None]]] = {}
         # The revision that was checked, and its PEM text or what is wrong with it.
         self._checked: dict[Key, tuple[int, str, str]] = {}
+        # Whether `read` will yet see a change, so that it needs no further round.
+        self._is_about_to_read = False
         # Those that did not exist at the last `read`.
         self.missing: set[Key] = set()
 
@@ -56,7 +58,11 @@ class TlsSecrets:
             counts[key.namespace] += 1
             if counts[key.namespace] > MAX_SECRETS_PER_NAMESPACE:
                 errors[key] = f"a namespace may have certificates and passwords in {MAX_SECRETS_PER_NAMESPACE} Secrets"
-        await self._watch({*keys, *others}.difference(errors).union(automatic))
+        self._is_about_to_read = True
+        try:
+            await self._watch({*keys, *others}.difference(errors).union(automatic))
+        finally:
+            self._is_about_to_read = False
         secrets = {key: self.get(key) for key in (*keys, *automatic) if key in self._watches}
         missing = self.missing = {key for key, s in secrets.items() if s is None and self._watches[key][0].has_synced}
         errors |= {key: f"Secret {key} does not exist" for key in missing}
@@ -79,7 +85,7 @@ class TlsSecrets:
             informer = Informer(
                 self._client, kinds.SECRETS, namespace=key.namespace, fields=f"metadata.name={key.name}"
             )
-            informer.on_change(lambda old, new: self._changed())
+            informer.on_change(lambda old, new: None if self._is_about_to_read else self._changed())
             task = self._tasks.create_task(_run_in_turn(informer, starting[key.namespace]), name=f"secret {key}")
             self._watches[key] = (informer, task)
             await asyncio.sleep(0)

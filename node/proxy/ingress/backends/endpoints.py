@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from kybern.api.records.compose.docker_network import REPLACING_SINCE, is_ready_only
@@ -23,6 +23,10 @@ from node.proxy.model import Target
 MAX_SERVERS = 1024
 MAX_SERVERS_PER_NAMESPACE = 10_000
 _PLACEHOLDER = "#endpoints "
+# How a server is loaded that gets its address later.
+NO_ADDRESS = "192.0.2.0:1 disabled"
+# The pool of a spare backend has no Service yet. It is loaded with the servers for this many endpoints.
+_NO_SERVICE, _SPARE_ENDPOINTS = Key("", ""), 2
 # Backends whose names are equal up to this character are copies of one another, for different Ingresses.
 COPY = "_"
 
@@ -52,6 +56,10 @@ class Pool(NamedTuple):
             return None
         client, namespace, service, port, version, holds, options = line.removeprefix(_PLACEHOLDER).split(",", 6)
         return cls(Key(namespace, service), port, int(version), options, client, holds == "1")
+
+    def as_spare(self) -> Pool:
+        """The pool of a spare backend that can take this one. The lines for holding name the client."""
+        return self._replace(service=_NO_SERVICE, port="", client=self.client if self.may_hold else "")
 
     def holds(self, slices: Slices, targets: Sequence[Target]) -> bool:
         """Whether its requests have to wait now, if these are the endpoints that could take them."""
@@ -117,7 +125,7 @@ class _Backend:
 
     def lines(self) -> Iterator[str]:
         servers = {number: str(target) for target, number in self.numbers.items()}
-        servers |= dict.fromkeys(self.spare, "192.0.2.0:1 disabled")
+        servers |= dict.fromkeys(self.spare, NO_ADDRESS)
         for number, text in sorted(servers.items()):
             yield f"  server s{number} {text} {self.pool.options}".rstrip()
         if self.pool.may_hold and servers:
@@ -140,7 +148,8 @@ class Pools:
     ) -> None:
         self._permitted = permitted
         self._usable = usable
-        self._parts: list[str | _Backend] = []
+        # The lines of each backend, and of what follows it.
+        self._parts: dict[str, list[str | _Backend]] = defaultdict(list)
         self._backends: dict[Key, list[_Backend]] = defaultdict(list)
         # The backends that held requests when a reload replaced their worker.
         self._left_holding: dict[Key, set[tuple[str, Pool]]] = {}
@@ -152,10 +161,13 @@ class Pools:
         counts: dict[tuple[str, Pool], int] = {}
         known: dict[Pool, list[Target]] = {}
         name = ""
-        for line in text.split("\n"):
+        for line in text.removesuffix("\n").split("\n"):
             name = line.removeprefix("backend ") if line.startswith("backend ") else name
             if (pool := Pool.of(line.removeprefix("  "))) is None:
-                self._parts.append(line)
+                self._parts[name].append(line)
+                continue
+            if pool.service == _NO_SERVICE:
+                self._parts[name].append(_Backend(name, pool, {}, deque(range(_wish(_SPARE_ENDPOINTS))), may_grow=True))
                 continue
             if pool not in known:
                 known[pool] = self._targets(pool, slices)
@@ -172,7 +184,7 @@ class Pools:
             numbers = {target: number for number, target in enumerate(known[pool][:count])}
             backend = _Backend(name, pool, numbers, deque(range(len(numbers), count)), may_grow=count == wish)
             backend.holds = bool(count) and pool.holds(slices, known[pool])
-            self._parts.append(backend)
+            self._parts[name].append(backend)
             self._backends[pool.service].append(backend)
 
     @property
@@ -196,7 +208,21 @@ class Pools:
 
     def text(self) -> str:
         """The configuration with the present endpoints."""
-        return "\n".join(line for part in self._parts for line in ([part] if isinstance(part, str) else part.lines()))
+        parts = (part for of_backend in self._parts.values() for part in of_backend)
+        return "\n".join(line for part in parts for line in ([part] if isinstance(part, str) else part.lines())) + "\n"
+
+    def take(self, spare: str, section: str) -> list[Key]:
+        """Make a spare backend that of a site. Returns the Services whose endpoints it now has to get by `update`."""
+        waiting = [part for part in self._parts[spare] if isinstance(part, _Backend)]
+        parts: list[str | _Backend] = [f"backend {spare}"]
+        for line in section.splitlines()[1:]:
+            if (pool := Pool.of(line.removeprefix("  "))) is None:
+                parts.append(line)
+            else:
+                parts.append(backend := replace(waiting.pop(0), pool=pool))
+                self._backends[pool.service].append(backend)
+        self._parts[spare] = parts
+        return [part.pool.service for part in parts if isinstance(part, _Backend)]
 
     def update(self, service: Key, slices: Slices) -> list[str]:
         """Take over a Service's endpoints. Returns the commands that do the same in HAProxy."""

@@ -40,6 +40,8 @@ class Reach:
         # By namespace.
         self.policies: dict[str, Mapping[Key, ParsedPolicy]] = {}
         self.labels: dict[str, Mapping[str, str]] = {}
+        # The namespaces whose labels have mattered to a decision.
+        self.labels_in_use: set[str] = set()
         # Known only while there is a policy.
         self.pods: dict[Address, PolicyPod] = {}
 
@@ -81,6 +83,10 @@ class Reach:
         networks = map(ip_network, (*_OFF_LIMITS, *self.pod_ranges, *self._service_ranges, *self.hosts))
         return (network for network in networks if isinstance(network, IPv4Network))
 
+    def _labels_of(self, namespace: str) -> Mapping[str, str]:
+        self.labels_in_use.add(namespace)
+        return self.labels.get(namespace, {})
+
     def _is_pod(self, address: Address) -> bool:
         return any(address in network for network in self.pod_ranges)
 
@@ -104,7 +110,7 @@ class Reach:
                 return True
             if pod is None:
                 return False
-            labels = self.labels.get(pod.key.namespace, {})
+            labels = self._labels_of(pod.key.namespace)
             return any(n is not None and n.matches(labels) and pods.matches(pod.labels) for n, pods in rule.selectors)
 
         rules = self._rules(client, EGRESS, lambda _: True)
@@ -117,7 +123,7 @@ class Reach:
         def names(rule: Rule) -> bool:
             if rule.any_peer or _within(rule, pods.network_address, pods.broadcast_address):
                 return True
-            return any(n is not None and n.matches(self.labels.get(client, {})) for n, _ in rule.selectors)
+            return any(n is not None and n.matches(self._labels_of(client)) for n, _ in rule.selectors)
 
         home = pod.key.namespace
         pods: Network = next(network for network in self.pod_ranges if target.address in network)

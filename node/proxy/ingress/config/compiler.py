@@ -30,6 +30,7 @@ from node.proxy.ingress.config.ingresses import ANY_HOST, Ingresses, IngressMaps
 from node.proxy.ingress.config.ownership import Budget, Ownership, Problems, Reservations, Source
 
 CONFIG = "haproxy.cfg"
+CERTIFICATES = "certificates.list"
 # The empty directory that is the workers' root.
 JAIL = "empty"
 _NOT_FOUND = 'status 404 content-type text/plain string "no Ingress or HTTPRoute has this host and path\\n"'
@@ -139,7 +140,7 @@ def compile_ingresses(
         "owners.map": _map({name: namespace for name, namespace in (maps.owners | lines.owners).items() if namespace}),
         "servers.list": _lines(sorted(f"{host}/{name}" for host, names in servers.items() for name in names)),
         redirects.SECURED: _lines(secured),
-        "certificates.list": _lines(f"{folder}/{line}" for line in ("default.pem", *listed)),
+        CERTIFICATES: _lines(f"{folder}/{line}" for line in ("default.pem", *listed)),
     }
     texts |= maps.lists | maps.guards.files() | scripts | challenged | auth.files | forwarding.files | tables.files
     return Files(texts, pems, problems.by_source)
@@ -232,7 +233,7 @@ def _kind(host: str) -> str:
 
 # Only failed connections are retried: `retry-on` would copy a whole buffer for each request.
 # The buffer takes 32 KiB of headers, as nginx does. Each reload leaves a worker behind while it has a connection, so a
-# tenant who keeps editing would fill the node's memory with them.
+# tenant who keeps editing would fill the node with processes. The agent also bounds their memory.
 _FRAME = """global
 {jail}  hard-stop-after 1h
   mworker-max-reloads 100

@@ -112,6 +112,15 @@ class RequestCounters:
         await self._connect(inherited=inherited)
         self._wake.set()
 
+    def follow_sites(self, sites: Mapping[str, Site]) -> None:
+        """The backends of the worker that was started last have these sites from now on."""
+        self._sites = sites
+        self.totals = dict.fromkeys(sites.values(), Counts()) | self.totals
+        for worker in self._workers.values():
+            if worker.socket == self._socket:
+                worker.sites = sites
+        self._wake.set()
+
     @property
     def has_replaced_worker(self) -> bool:
         """Whether a worker of an earlier configuration still had connections when it was last read."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -28,8 +28,28 @@ _PLAIN_PATH = re.compile(r"[\w./-]+", re.ASCII)
 class Staged:
     """A configuration whose other files are on disk."""
 
-    text: str
+    # The configuration, which names the other files by their paths in the compiler's output.
+    compiled: str
+    # The path on disk of each such file, by its name there.
+    paths: Mapping[str, str]
     names: frozenset[str]
+    folder: str
+
+    @property
+    def text(self) -> str:
+        """The configuration for HAProxy."""
+        return self.resolved(self.compiled)
+
+    def resolved(self, text: str) -> str:
+        """A configuration with the files' paths on disk. A user's expression or rewrite may only look like a path."""
+        return self._mention().sub(lambda match: self.paths.get(match[1], match[0]), text)
+
+    def paths_in_use(self) -> dict[str, str]:
+        """The `paths` of the files that HAProxy reads."""
+        return {name: self.paths[name] for name in set(self._mention().findall(self.compiled)) & self.paths.keys()}
+
+    def _mention(self) -> re.Pattern[str]:
+        return re.compile(rf"{re.escape(self.folder)}/([a-z0-9]+\.(?:map|list|lua|html))")
 
 
 class ConfigDirectory:
@@ -69,10 +89,8 @@ class ConfigDirectory:
         contents = {**files.certificates, **{stored: files.texts[name] for name, stored in names.items()}}
         for name, text in contents.items():
             self._files.write(self.path / name, text.encode())
-        mention = re.compile(rf"{re.escape(self.path_in_config)}/([a-z0-9]+\.(?:map|list|lua|html))")
-        # A user's regular expression or rewrite may look like one of these paths.
-        text = mention.sub(lambda match: f"{self.path_in_config}/{names.get(match[1], match[1])}", files.texts[CONFIG])
-        return Staged(text, frozenset(contents))
+        paths = {name: f"{self.path_in_config}/{stored}" for name, stored in names.items()}
+        return Staged(files.texts[CONFIG], paths, frozenset(contents), self.path_in_config)
 
     def trial(self, text: str) -> Path:
         """Write a configuration that is only to be checked."""

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import re
+import secrets
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from kybern.api.types import EndpointSlice
@@ -13,9 +14,12 @@ from kybern.key import Key
 from kybern.sites import Site
 from node.network.informers import NetworkInformers
 from node.network.linux.commands import RoutingError
+from node.proxy.ingress.backends import spares
 from node.proxy.ingress.backends.endpoints import Pools
 from node.proxy.ingress.backends.reach import Reach
+from node.proxy.ingress.config import changes
 from node.proxy.ingress.config.access_log import keys_in
+from node.proxy.ingress.config.compiler import Files
 from node.proxy.ingress.config.sites import sites_in
 from node.proxy.ingress.haproxy import log_files
 from node.proxy.ingress.haproxy.counters import RequestCounters
@@ -52,6 +56,10 @@ class Loader:
         # Commands must not go to a process that is being replaced.
         self._lock = asyncio.Lock()
         self._unsaved = False
+        # The files of the configuration on disk.
+        self._staged: Staged | None = None
+        # What the newest worker serves, and the paths by which it knows its files. None if only a reload can tell.
+        self._loaded: tuple[changes.Loaded, Mapping[str, str]] | None = None
         # Whether HAProxy's servers can only be put right by a reload.
         self.stale = False
 
@@ -104,21 +112,59 @@ class Loader:
     async def save_endpoints(self) -> None:
         """Write the present endpoints into the configuration with which HAProxy would start again."""
         async with self._lock:
-            if self._unsaved and self._pools is not None:
-                await asyncio.to_thread(self._folder.commit, await asyncio.to_thread(self._pools.text))
+            if self._unsaved and self._pools is not None and self._staged is not None:
+                await asyncio.to_thread(self._commit, self._staged, self._pools)
                 self._unsaved = False
 
-    async def switch(self, staged: Staged) -> None:
-        """Serve another configuration; if that fails, the last one stays."""
+    def _commit(self, staged: Staged, pools: Pools) -> None:
+        self._folder.commit(staged.resolved(pools.text()))
+
+    async def adjust(self, files: Files) -> bool:
+        """Serve another configuration without a reload. Returns False if that needs `switch`."""
+        async with self._lock:
+            if self._loaded is None or (pools := self._pools) is None or self.stale:
+                return False
+            loaded, paths = self._loaded
+            if (change := await asyncio.to_thread(changes.change, loaded, files, paths)) is None:
+                return False
+            staged = await asyncio.to_thread(self._folder.stage, change.outcome.files)
+            try:
+                await self._carry_out(change, pools)
+                await asyncio.to_thread(self._commit, staged, pools)
+            except BaseException as error:
+                # HAProxy may have taken a part of the change.
+                self.stale = True
+                if not isinstance(error, RoutingError):
+                    raise
+                log.warning("a change needs a reload: %s", error)
+                return False
+            self._loaded, self._staged, self._unsaved = (change.outcome, paths), staged, False
+        await asyncio.to_thread(self._folder.prune, staged)
+        return not self.stale
+
+    async def _carry_out(self, change: changes.Change, pools: Pools) -> None:
+        for spare, section in change.taken.items():
+            await self.haproxy.command(spares.address_commands(spare, section))
+            for service in pools.take(spare, section):
+                await self._update(pools, service)
+        self.counters.follow_sites(await asyncio.to_thread(change.outcome.sites))
+        await self.haproxy.command(change.commands)
+
+    async def switch(self, files: Files) -> None:
+        """Serve another configuration by a reload; if that fails, the last one stays."""
+        staged = await asyncio.to_thread(self._folder.stage, files)
+        loaded = await asyncio.to_thread(changes.Loaded.of, files, secrets.token_hex(4))
         async with self._lock:
             services = self._shared.services.all()
             slices: Mapping[Key, Sequence[EndpointSlice]] = {
                 s.key: tuple(self._shared.slices_of(s.key)) for s in services
             }
+            compiled = staged.compiled + loaded.spare_sections()
             pools = await asyncio.to_thread(
-                Pools, staged.text, lambda key: slices.get(key, ()), self._reach.is_direct, self._reach.permits
+                Pools, compiled, lambda key: slices.get(key, ()), self._reach.is_direct, self._reach.permits
             )
-            text, previous = await asyncio.to_thread(pools.text), await asyncio.to_thread(self._folder.current)
+            text = await asyncio.to_thread(lambda: staged.resolved(pools.text()))
+            previous = await asyncio.to_thread(self._folder.current)
             # A reload that cannot bind would go on serving the old ports.
             if _LISTENING.findall(previous) != _LISTENING.findall(text):
                 await self.haproxy.stop()
@@ -135,10 +181,13 @@ class Loader:
             if self._pools is not None:
                 pools.succeed(self._pools)
             self._pools, self._unsaved, self.stale = pools, False, False
+            self._loaded, self._staged = (loaded, staged.paths_in_use()), staged
         await asyncio.to_thread(self._folder.prune, staged)
+        await asyncio.to_thread(self.haproxy.bound_replaced_workers)
 
     async def load(self) -> None:
         """Start or reload HAProxy with the configuration on disk."""
+        self._loaded = None
         if not self.haproxy.running():
             await self.haproxy.stop()
             require_free(self._ports)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import logging
 import os
 import pwd
 import re
@@ -19,6 +20,8 @@ from node import processes
 from node.network.linux.commands import RoutingError, run_tool
 from node.network.policies.proxy_identity import PROXY_GROUP
 
+log = logging.getLogger(__name__)
+
 PROGRAM = "haproxy"
 # Below the node's data directory.
 FOLDER = "ingress"
@@ -30,12 +33,17 @@ _TIMEOUT_POLLS = 1200
 _END_POLLS = 200
 _NOBODY = 65534
 # A line of the runtime API must fit into a buffer.
-_COMMANDS_PER_LINE = 100
+_MAX_LINE_BYTES = 16 * 1024
 _COMMAND_TIMEOUT = 10.0
 # The statistics of 100,000 backends fit.
 _MAX_ANSWER_BYTES = 64 * 2**20
 # It has no status codes. Any other answer counts as a refusal, which costs no more than a reload.
-_DONE = re.compile(r"(IP|port|nothing) changed|no need to change")
+_DONE = re.compile(
+    r"(IP|port|nothing) changed|no need to change|New empty certificate|Transaction created|Committing |Success!"
+    r"|Inserting certificate .*\.$|Entry .* deleted in|Certificate .* deleted!"
+)
+# The share of the machine's memory that the workers which reloads have replaced may take together.
+_REPLACED_SHARE = 0.05
 
 
 def worker_identity() -> tuple[int, int] | None:
@@ -72,6 +80,18 @@ def send(writer: asyncio.StreamWriter, data: bytes) -> None:
     if writer.is_closing():
         raise ConnectionResetError(errno.ECONNRESET, "the other end has closed the connection")
     writer.write(data)
+
+
+def _lines(commands: Iterable[str]) -> Iterator[str]:
+    """Commands joined into lines. One with a payload, which has several lines itself, stays alone."""
+    line = ""
+    for command in commands:
+        if line and ("\n" in line or "\n" in command or len(line) + len(command) > _MAX_LINE_BYTES):
+            yield line
+            line = ""
+        line = f"{line}; {command}" if line else command
+    if line:
+        yield line
 
 
 class Haproxy:
@@ -175,10 +195,10 @@ class Haproxy:
         Raises:
             RoutingError: when it does not answer, or refuses a command.
         """
-        for start in range(0, len(commands), _COMMANDS_PER_LINE):
+        for line in _lines(commands):
             try:
                 async with asyncio.timeout(_COMMAND_TIMEOUT):
-                    answer = await self._ask("; ".join(commands[start : start + _COMMANDS_PER_LINE]))
+                    answer = await self._ask(line)
             except OSError as error:
                 raise RoutingError(f"haproxy's runtime API does not answer: {error!r}") from error
             if not all(map(_DONE.match, filter(str.strip, answer.splitlines()))):
@@ -236,6 +256,21 @@ class Haproxy:
         """End a worker that does not answer, unless it only lacks a processor. This blocks."""
         if not processes.is_runnable([worker]):
             self._daemon.kill(only=worker)
+
+    def bound_replaced_workers(self) -> None:
+        """End the oldest replaced workers until the others fit into their share of the memory. This blocks.
+
+        The one that was replaced last always stays, because it has the requests that are under way.
+        """
+        main, left = self._pid(), _REPLACED_SHARE * os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+        workers = (
+            process for process in map(processes.read, self._daemon.pids()) if process and process.parent == main
+        )
+        for age, worker in enumerate(sorted(workers, key=lambda process: process.started, reverse=True)[1:]):
+            left -= processes.own_memory(worker.pid)
+            if age and left < 0:
+                log.warning("HAProxy's replaced worker %d is ended with its connections, to free memory", worker.pid)
+                self._daemon.kill(only=worker.pid)
 
     async def _reload(self, mark: Path) -> None:
         for step in range(_TIMEOUT_POLLS):

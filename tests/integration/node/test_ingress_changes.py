@@ -1,0 +1,203 @@
+"""Changes that a running HAProxy takes without a reload, and the memory of the workers that reloads leave behind."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import signal
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from kybern.api import resources
+from kybern.api.types.ingresses import RESERVED_HOSTS
+from node.proxy.ingress.haproxy import process
+from node.proxy.ingress.server import IngressServer
+from tests.integration.node.ingress_proxy import Proxy, until
+from tests.integration.node.ingress_scene import Scene, scene_in
+from tests.waiting import eventually_async
+
+ALSO_PLAIN = {"ssl_redirect": "false"}
+
+
+@pytest.fixture
+async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
+    """It has enough sites for four spare backends."""
+    async with scene_in(tmp_path) as result:
+        result.proxy.certificate("a", "old", "old.test")
+        for number in range(32):
+            result.ingress(f"a/old{number}", f"old{number}.test/", "=old.test/exact", tls=tls("old"), **ALSO_PLAIN)
+        yield result
+
+
+def tls(secret: str, *hosts: str) -> list[dict[str, object]]:
+    return [{"secretName": secret, "hosts": list(hosts)}]
+
+
+async def answer(scene: Scene, url: str) -> str | int:
+    reply = await scene.ask(url)
+    return reply.seen.get("name", reply.status)
+
+
+async def answered(scene: Scene, url: str, expected: str | int) -> None:
+    async def holds() -> bool:
+        return await answer(scene, url) == expected
+
+    await until(holds)
+
+
+async def shown(proxy: Proxy, host: str, name: str) -> None:
+    async def holds() -> bool:
+        return name in await proxy.shown(host)
+
+    await until(holds)
+
+
+async def only_worker(proxy: Proxy) -> list[str]:
+    await proxy.settle(reload=False)
+    await eventually_async(lambda: len(proxy.workers()) == 1, "the replaced workers have ended")
+    return proxy.workers()
+
+
+async def test_a_site_comes_changes_and_goes_without_a_reload(scene: Scene) -> None:
+    proxy = scene.proxy
+    async with proxy.agent() as server:
+        worker = await only_worker(proxy)
+        proxy.certificate("b", "new", "*.new.test")
+        scene.ingress("b/new", "x.new.test/", tls=tls("new", "x.new.test"), **ALSO_PLAIN)
+        await answered(scene, "x.new.test/", "b")
+        assert await proxy.shown("x.new.test") == "b"
+        await server.counters.refresh()
+        assert [counts.requests for site, counts in server.counters.totals.items() if site.name == "new"] == [1]
+
+        scene.endpoint("b/web", await scene.serve("second"))
+        await answered(scene, "x.new.test/", "second")
+        scene.ingress("b/new", "y.new.test/", tls=tls("new", "y.new.test"), **ALSO_PLAIN)
+        await answered(scene, "x.new.test/", 404)
+        await shown(proxy, "x.new.test", "no certificate")
+        assert await proxy.shown("y.new.test") == "b"
+
+        await proxy.client.delete(resources.INGRESSES, "new", "b")
+        await answered(scene, "y.new.test/", 404)
+        await shown(proxy, "y.new.test", "no certificate")
+        await eventually_async(lambda: all(site.name != "new" for site in server.counters.totals), "it is forgotten")
+        assert proxy.workers() == worker
+
+
+async def test_a_site_in_a_spare_backend_is_served_after_a_crash_without_the_api(scene: Scene) -> None:
+    proxy = scene.proxy
+    async with proxy.agent():
+        worker = await only_worker(proxy)
+        proxy.certificate("b", "new", "new.test")
+        scene.ingress("b/new", "new.test/", tls=tls("new"), **ALSO_PLAIN)
+        await answered(scene, "new.test/", "b")
+        await proxy.settle(reload=False)
+        assert proxy.workers() == worker
+    await process.Haproxy(proxy.folder).kill()
+    async with proxy.agent(connected=False):
+        await until(lambda: _listens(proxy))
+        assert (await answer(scene, "new.test/"), await proxy.shown("new.test")) == ("b", "b")
+
+
+async def _listens(proxy: Proxy) -> bool:
+    return await proxy.get("nobody.test/") == "404"
+
+
+async def test_a_path_is_never_taken_for_a_command(scene: Scene) -> None:
+    proxy = scene.proxy
+    async with proxy.agent():
+        worker = await only_worker(proxy)
+        scene.ingress("b/odd", "^odd.test/a;b", **ALSO_PLAIN)
+        await answered(scene, "odd.test/a;b", "b")
+        assert (await answer(scene, "odd.test/a"), proxy.workers() != worker) == (404, True)
+
+
+async def test_a_reload_by_somebody_else_costs_only_another_reload(scene: Scene) -> None:
+    proxy = scene.proxy
+    async with proxy.agent():
+        await only_worker(proxy)
+        scene.ingress("b/first", "first.test/", **ALSO_PLAIN)
+        await answered(scene, "first.test/", "b")
+        worker = await only_worker(proxy)
+        os.kill(int((proxy.folder / "haproxy.pid").read_text()), signal.SIGUSR2)
+        await eventually_async(lambda: set(proxy.workers()) - set(worker), "there is a new worker")
+        scene.ingress("b/second", "second.test/", **ALSO_PLAIN)
+        await answered(scene, "second.test/", "b")
+        assert await answer(scene, "first.test/") == "b"
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 6))])
+async def test_commands_lead_to_the_answers_that_a_reload_gives(scene: Scene, seed: int) -> None:
+    proxy, rng = scene.proxy, random.Random(seed)
+    hosts, paths = ["x.s.test", "y.s.test", "z.test", "*.s.test"], ["", "p", "p/q"]
+    asked = [*hosts[:3], "w.s.test"]
+
+    async def observed() -> list[object]:
+        answers: list[object] = [await answer(scene, f"{host}/{path}") for host in asked for path in paths]
+        return answers + [await proxy.shown(host) for host in asked]
+
+    scene.ingress("a/wide", "*.wide.test/")
+    for _ in range(3):
+        async with proxy.agent():
+            await proxy.settle(reload=False)
+            for _ in range(6):
+                namespace, name, host = rng.choice("ab"), f"i{rng.randrange(3)}", rng.choice(hosts)
+                proxy.certificate(namespace, name, host)
+                rule = f"{rng.choice('=^')}{host}/{rng.choice(paths)}"
+                scene.ingress(f"{namespace}/{name}", rule, tls=rng.choice([[], tls(name, host)]), **ALSO_PLAIN)
+                if rng.random() < 0.2:
+                    await proxy.client.delete(resources.INGRESSES, name, namespace)
+                await proxy.settle(reload=False)
+            await only_worker(proxy)
+            by_commands = await observed()
+        await process.Haproxy(proxy.folder).kill()
+        (proxy.folder / "haproxy.cfg").unlink()
+        async with proxy.agent():
+            await proxy.settle(reload=False)
+            assert await observed() == by_commands
+
+
+async def test_only_a_namespace_that_reserves_a_host_is_compiled_for(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    proxy, updates, update = scene.proxy, [], IngressServer._update
+
+    async def counted(server, secrets):
+        updates.append(server)
+        await update(server, secrets)
+
+    async with proxy.agent():
+        await only_worker(proxy)
+        await asyncio.sleep(1)
+        monkeypatch.setattr(IngressServer, "_update", counted)
+        proxy.client.put(resources.NAMESPACES, {"metadata": {"name": "c", "labels": {"team": "c"}}})
+        await asyncio.sleep(1)
+        assert not updates
+        proxy.client.put(
+            resources.NAMESPACES, {"metadata": {"name": "c", "annotations": {RESERVED_HOSTS: "old0.test"}}}
+        )
+        await answered(scene, "old0.test/", 404)
+
+
+@pytest.mark.parametrize(("share", "kept"), [(0.0, [False, False, True]), (1.0, [True, True, True])])
+async def test_the_oldest_replaced_workers_end_when_they_take_too_much_memory(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, share: float, kept: list[bool]
+) -> None:
+    monkeypatch.setattr(process, "_REPLACED_SHARE", share)
+    proxy, workers, writers = scene.proxy, [], []
+    async with proxy.agent():
+        await only_worker(proxy)
+        for number in range(3):
+            workers.append(proxy.workers()[-1])
+            # A request that has not ended keeps its worker.
+            _, writer = await asyncio.open_connection("127.0.0.1", proxy.ports[0])
+            writers.append(writer)
+            writer.write(b"POST / HTTP/1.1\r\nHost: old0.test\r\nContent-Length: 9\r\n\r\n")
+            scene.ingress(f"b/new{number}", f"new{number}.test/", proxy_read_timeout=f"7{number}")
+            await answered(scene, f"new{number}.test/", "b")
+            await proxy.settle(reload=False)
+        await eventually_async(lambda: [worker in proxy.workers() for worker in workers] == kept, "only those stay")
+        for writer in writers:
+            writer.transport.abort()

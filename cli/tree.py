@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from typing import Any
 
@@ -18,20 +18,27 @@ from cli.catalog import HIDDEN, SECTIONS, SUBCOMMANDS
 from cli.help import rendering
 from cli.refusals import REFUSED
 from cli.util.options import global_options
+from cli.values import PlainValues
 from kybern.errors import UserError
 
 # The functions whose last arguments are a container's command, with options of its own.
 _WITH_A_COMMAND = ("exec_in_service", "run_service")
 
 
-class _PlainHelp:
-    """Replaces typer's boxes, which leave a description 20 columns, with our own page."""
+class _Plain:
+    """Replaces typer's boxes, which leave a description 20 columns, with our own page, and converts plain values."""
+
+    def get_params(self, ctx: Any) -> Any:
+        parameters = super().get_params(ctx)  # type: ignore[misc]
+        for parameter in parameters:
+            parameter.get_runtime_param = partial(PlainValues, parameter)
+        return parameters
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         formatter.write(rendering.page(ctx.command_path, self))
 
 
-class _Command(_PlainHelp, TyperCommand):
+class _Command(_Plain, TyperCommand):
     @override
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         with _refusing_options(ctx):
@@ -39,7 +46,7 @@ class _Command(_PlainHelp, TyperCommand):
             return super().parse_args(ctx, _without_flag_values(self, args) if is_dockers else args)
 
 
-class _Group(_PlainHelp, TyperGroup):
+class _Group(_Plain, TyperGroup):
     @override
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         with _refusing_options(ctx):

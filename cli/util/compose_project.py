@@ -31,7 +31,7 @@ from kybern.formats import manifest_yaml
 from kybern.formatting import count, printable, several
 
 if TYPE_CHECKING:
-    from cli.compose.convert.conversion import ConvertedProject
+    from cli.compose.convert.converted import ConvertedProject
 
 T = TypeVar("T")
 

@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from cli.compose.convert.conversion import ConvertedProject, convert
+from cli.compose.convert.conversion import convert
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.errors import ComposeError
 from cli.compose.load.project import LoadOptions, load

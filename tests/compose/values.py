@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from cli.compose import naming
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service import variables
 from cli.compose.convert.service.pod_builder import HIDDEN
 from kybern.api import quantity, wellknown

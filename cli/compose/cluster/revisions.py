@@ -12,7 +12,7 @@ from dataclasses import replace
 import msgspec
 
 from cli.compose.cluster.objects import CLAIM, KINDS, ObjectName, containers_of, images_of, name_of
-from cli.compose.convert.conversion import ConvertedProject, Workload
+from cli.compose.convert.converted import ConvertedProject, Workload
 from cli.compose.convert.service.pod_builder import MAX_CONTENT_BYTES
 from cli.compose.mounted import Record
 from cli.compose.ownership import COPY, role_of

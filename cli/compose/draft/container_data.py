@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from cli.compose import inspected, naming
 from cli.compose.cluster.objects import containers_of, name_of
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject, Workload
+from cli.compose.convert.converted import ConvertedProject, Workload
 from cli.compose.convert.service import anonymous
 from cli.compose.convert.storage.colocation import claims_of
 from cli.compose.draft.kept_workloads import as_applied, keep_workloads

@@ -23,7 +23,8 @@ from cli.compose.cluster.objects import ObjectName, images_of, name_of, services
 from cli.compose.cluster.parents import Inheritance
 from cli.compose.cluster.revisions import Stamp
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject, convert
+from cli.compose.convert.conversion import convert
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service import tmpfs
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.draft import container_data, kept_workloads, partial_apply, support, unchanged

@@ -21,7 +21,7 @@ from cli.compose.cluster.objects import (
     references,
 )
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.ownership import Document, field_manager
 from kybern.claims.users import template_claims
 

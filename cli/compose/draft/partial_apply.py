@@ -35,7 +35,7 @@ from cli.compose.cluster.objects import (
     with_references,
 )
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.https.ingresses import backend_of, place_of, secrets_of, with_maintenance_of
 from cli.compose.draft.kept_workloads import keep_workloads, last_applied
 from cli.compose.load.project import Project, did_you_mean

@@ -18,7 +18,7 @@ from cli.compose import inspected, naming
 from cli.compose.cluster.objects import containers_of, name_of, services_of
 from cli.compose.cluster.rollout import pending
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service import anonymous
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.convert.storage import claim_names

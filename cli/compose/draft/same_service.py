@@ -15,7 +15,7 @@ from typing import Any
 
 from cli.compose import naming
 from cli.compose.cluster.objects import CLAIM, RESOURCES, ObjectName, containers_of, references
-from cli.compose.convert.conversion import Workload
+from cli.compose.convert.converted import Workload
 from cli.compose.convert.service import anonymous, behind_ingress, overlap, variables
 from cli.compose.convert.service.pod_builder import HIDDEN
 from cli.compose.convert.storage.copies import without_attributes

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from cli.compose import inspected
 from cli.compose.cluster.objects import CLAIM, containers_of
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service import anonymous
 from cli.compose.mounted import RULES
 from cli.compose.notes import Note, Weight

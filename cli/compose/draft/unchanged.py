@@ -24,7 +24,7 @@ from cli.compose.cluster.objects import (
 )
 from cli.compose.cluster.revisions import Stamp
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject, Workload
+from cli.compose.convert.converted import ConvertedProject, Workload
 from cli.compose.convert.service import anonymous, overlap
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.convert.storage.copies import without_attributes

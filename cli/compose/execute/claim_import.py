@@ -18,7 +18,7 @@ from cli.compose.cluster.objects import (
     ProjectClient,
     name_of,
 )
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.convert.storage import claims, local_docker
 from cli.compose.convert.storage.colocation import claims_of

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from cli.compose.cluster.objects import CLAIM, format_name
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.execute import claim_import, data_backups, folder_sync
 from cli.compose.execute.base import Context, Effect, Operation
 from cli.compose.execute.data_backups import BackupFailedError

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from cli.compose.cluster.objects import ProjectClient, containers_of
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.storage.mac_owners import Handover, is_from_a_mac
 from cli.compose.images import inspection
 from cli.compose.ownership import Document

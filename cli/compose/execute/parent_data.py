@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from cli.compose.cluster import parents
 from cli.compose.cluster.objects import RESOURCES, format_name, name_of
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.execute import claim_import, data_backups
 from cli.compose.execute.base import Context, Effect, Operation
 from cli.compose.mounted import Parent

@@ -15,7 +15,7 @@ from dataclasses import replace
 
 from cli.compose import inspected
 from cli.compose.cluster.objects import ProjectClient, containers_of, images_of
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.ownership import Document
 from kybern.api.errors import StatusError
 from kybern.images import references

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 
 from cli.compose import naming
 from cli.compose.cluster.objects import containers_of, name_of
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.storage import local_docker
 from cli.compose.convert.storage.local_docker import DockerError
 from cli.compose.images import registry_images

@@ -22,7 +22,7 @@ import msgspec
 
 from cli.compose import naming
 from cli.compose.cluster.objects import ProjectClient, containers_of
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.images.platforms import Processors, architectures_of
 from cli.compose.images.pull_secret import registry_of
 from cli.compose.inspected import InspectedImage

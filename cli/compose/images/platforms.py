@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from cli.compose.cluster.objects import containers_of
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.build import Build
 from cli.compose.convert.storage.colocation import claims_of
 from cli.compose.images import cluster_images

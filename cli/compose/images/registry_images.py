@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 
 from cli.compose import inspected, naming
 from cli.compose.cluster.objects import containers_of, images_of
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.images import cluster_images
 from cli.compose.inspected import InspectedImage
 from cli.compose.ownership import Document

@@ -28,7 +28,7 @@ from cli.compose.cluster.objects import (
     name_of,
 )
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service import anonymous
 from cli.compose.convert.storage import local_docker, local_files
 from cli.compose.convert.storage.colocation import claims_of

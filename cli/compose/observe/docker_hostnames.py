@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from cli.compose import naming
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.storage import local_docker
 from cli.compose.convert.storage.local_docker import Container, DockerError
 from cli.compose.images.docker_builds import has_docker

@@ -29,7 +29,7 @@ from cli.compose.cluster.objects import (
     name_of,
 )
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.images import cluster_images
 from cli.compose.notes import Note, Weight
 from cli.compose.observe import prerequisites

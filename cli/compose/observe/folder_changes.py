@@ -31,7 +31,7 @@ import msgspec
 
 from cli.compose.cluster.objects import CLAIM, ObjectName, ProjectClient, name_of
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.storage import local_docker, local_files
 from cli.compose.convert.storage.local_docker import DockerError
 from cli.compose.convert.storage.model import DataFolder

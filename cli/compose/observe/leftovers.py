@@ -17,7 +17,7 @@ from cli.compose.cluster.objects import (
     services_of,
 )
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.https.ingresses import secrets_of
 from cli.compose.mounted import locations_of
 from cli.compose.ownership import Document, role_of

@@ -19,7 +19,7 @@ from cli.compose.cluster import shutdown
 from cli.compose.cluster.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, name_of, references
 from cli.compose.cluster.parents import Inheritance
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.draft import support
 from cli.compose.draft.options import ApplyOptions
 from cli.compose.draft.partial_apply import Scope

@@ -20,7 +20,7 @@ from cli.compose import naming
 from cli.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient
 from cli.compose.cluster.parents import command_for
 from cli.compose.cluster.state import State, records_of
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service import anonymous, networks
 from cli.compose.convert.storage import local_docker
 from cli.compose.draft.options import Consent

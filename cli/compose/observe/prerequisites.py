@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from cli.compose.cluster.objects import CLAIM, ObjectName, ProjectClient, name_of, references
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.notes import Note, Weight
 from cli.compose.ownership import Document
 from cli.shared.writers import is_stopped

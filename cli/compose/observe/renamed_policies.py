@@ -13,7 +13,7 @@ from typing import Any
 from cli.compose import naming
 from cli.compose.cluster.objects import POLICY, ProjectClient, format_name, name_of, selected_by
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.notes import Note, Weight
 from cli.compose.observe.added_by_hand import is_balancer, shares_a_port
 from cli.compose.ownership import Document, is_applied

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from cli.compose.cluster.objects import ObjectName, containers_of, name_of, selected_by
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.config_objects import content_of
 from cli.compose.convert.service.variables import escape_expansion
 from cli.compose.ownership import Document

@@ -13,7 +13,7 @@ import msgspec
 
 from cli.compose.cluster.objects import CLAIM, services_of
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.draft.draft import Draft
 from cli.compose.mounted import COPY_PREFIX
 from cli.compose.ownership import Document

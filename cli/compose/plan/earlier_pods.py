@@ -25,7 +25,7 @@ from cli.compose.cluster.objects import (
 )
 from cli.compose.cluster.revisions import Revision
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.https.ingresses import routes_in
 from cli.compose.convert.service.lost_variables import is_credential
 from cli.compose.draft.kept_workloads import as_applied, last_applied

@@ -24,7 +24,7 @@ from cli.compose.cluster.objects import (
 )
 from cli.compose.cluster.rollout import has_failed, pending
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import COMPLETED, HEALTHY, STARTED
+from cli.compose.convert.converted import COMPLETED, HEALTHY, STARTED
 from cli.compose.convert.service import anonymous
 from cli.compose.draft.same_service import is_legacy
 from cli.compose.execute.base import Operation, Plan, Tell
@@ -44,7 +44,6 @@ from cli.compose.execute.restarts import RequireRestarted, Restart
 from cli.compose.mounted import Kind, locations_of
 from cli.compose.observe.dry_runs import Action, Step
 from cli.compose.ownership import Document
-from cli.compose.plan import rollback_point
 from cli.compose.plan.guards import moved_out
 from cli.compose.plan.sequence import Operations
 from cli.shared.reporting import warning
@@ -209,6 +208,8 @@ def _before_new_pods(state: State, names: Collection[ObjectName], moved: Collect
     images = images_of(state.owned[name] for name in names)
     services = [service for service, image in images.items() if image in moved]
     if services and (revision := state.history.current.revision):
+        from cli.compose.plan import rollback_point  # noqa: PLC0415 - a plain restart does without the planning of backups
+
         project = revision.as_project(state.project, state.namespace)
         yield from rollback_point.back_up(project, services, state, is_required=False)
 

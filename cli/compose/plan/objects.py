@@ -24,7 +24,7 @@ from cli.compose.cluster.objects import (
 )
 from cli.compose.cluster.rollout import pending
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import COMPLETED, HEALTHY, STARTED
+from cli.compose.convert.converted import COMPLETED, HEALTHY, STARTED
 from cli.compose.execute.base import Operation, Tell
 from cli.compose.execute.objects import Apply, AwaitGone, CopyPolicy, Delete, Mark
 from cli.compose.execute.pods import AwaitHealthy, AwaitStarted, ReleaseStuckPods, Start

@@ -17,7 +17,7 @@ from cli.compose.cluster.objects import ObjectName, images_of, name_of
 from cli.compose.cluster.revisions import Revision, Stamp
 from cli.compose.cluster.rollout import pending
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.execute.base import Operation, Tell
 from cli.compose.execute.data import BackUp
 from cli.compose.images import registry_images

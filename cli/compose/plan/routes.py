@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from cli.compose.cluster.objects import ObjectName, containers_of, name_of
 from cli.compose.cluster.rollout import pending
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.https.ingresses import StoredRoute, route_for, routes_in
 from cli.compose.draft import kept_workloads
 from cli.compose.execute.ports import BridgePorts

@@ -27,7 +27,7 @@ from cli.compose import naming
 from cli.compose.cluster.objects import POLICY, name_of
 from cli.compose.cluster.revisions import Revision, Stamp
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.https.ingresses import with_maintenance_of
 from cli.compose.draft import partial_apply, support
 from cli.compose.draft.draft import Draft

@@ -22,7 +22,7 @@ from cli.compose.cluster.objects import (
 )
 from cli.compose.cluster.revisions import Revision
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import Workload
+from cli.compose.convert.converted import Workload
 from cli.compose.draft.kept_workloads import as_applied, last_applied
 from cli.compose.observe.dry_runs import is_part
 from cli.compose.ownership import COPY, Document, role_of

@@ -10,7 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from cli.compose.cluster.objects import CLAIM, name_of
-from cli.compose.convert.conversion import ConvertedProject, convert
+from cli.compose.convert.conversion import convert
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.convert.storage import local_files
 from cli.compose.convert.storage.local_files import Tree

@@ -8,7 +8,7 @@ has the services that the user has named, and the Compose file if there is one.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
 
 import msgspec
@@ -22,9 +22,6 @@ from cli.compose.execute.session import Session
 from cli.compose.images import cluster_images
 from cli.compose.load.project import Project
 from cli.compose.notes import Output, require_no_blockers
-from cli.compose.ownership import is_applied
-from cli.compose.plan import deletions
-from cli.compose.plan.down import DownOptions, plan_down, plan_removal
 from cli.compose.plan.guards import deleted_claims
 from cli.compose.plan.lifecycle import plan_restart, plan_scale, plan_start, plan_stop
 from cli.compose.verbs import service_selection
@@ -32,9 +29,7 @@ from cli.compose.verbs.namesakes import check_origin
 from cli.compose.verbs.scope import Scope
 from cli.shared.reporting import warning
 from cli.shared.writers import is_stopped
-from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Pod
-from kybern.claims import fact_reader
 from kybern.claims.users import has_ended
 from kybern.errors import UserError
 from kybern.formatting import several
@@ -106,17 +101,24 @@ class Lifecycle:
         self, scope: Scope, *, volumes: bool, orphans: bool, grace: int | None = None, all_data: bool = False
     ) -> None:
         """Remove services and those that depend on them; or the whole project, if no service would be left."""
+        from cli.compose.plan.down import DownOptions  # noqa: PLC0415 - the other verbs do without it
+        from cli.compose.verbs import removal  # noqa: PLC0415
+
         options = DownOptions(volumes, all_data, grace)
         flags = _given({"--volumes": volumes, "--all-data": all_data, "--remove-orphans": orphans})
         async with self._session(scope.command("down", *flags)) as session:
             await check_origin(session, scope.project, deletes_data=volumes)
             state = await read_state(session.client)
-            names = _workloads_to_remove(scope, state, orphans=orphans)
+            names = removal.workloads_to_remove(scope, state, orphans=orphans)
             left = sorted(name_of(each)[1] for each in state.workloads if name_of(each) not in names)
             if not left and not scope.names:
-                await session.execute(await _plan_down(session.client, state, scope.project, options), state)
+                await session.execute(
+                    await removal.read_and_plan_down(session.client, state, scope.project, options), state
+                )
                 return
-            await session.execute(await _plan_removal(session.client, state, names, options, scope.names), state)
+            await session.execute(
+                await removal.read_and_plan_removal(session.client, state, names, options, scope.names), state
+            )
         if not scope.names:
             self._output.line(
                 f"Still there, with their volumes: {several(left)}. Their profile is not active, or they are no "
@@ -125,6 +127,9 @@ class Lifecycle:
 
     async def remove(self, scope: Scope, *, stop: bool = False) -> None:
         """Remove those services of the scope that are stopped or have ended. Unlike `down`, leave their dependents."""
+        from cli.compose.plan.down import DownOptions  # noqa: PLC0415 - the other verbs do without it
+        from cli.compose.verbs import removal  # noqa: PLC0415
+
         async with self._session(scope.command("rm", *_given({"--stop": stop}))) as session:
             await check_origin(session, scope.project)
             state = await read_state(session.client)
@@ -133,7 +138,9 @@ class Lifecycle:
             stops = plan_stop(state, names, None).operations if stop else ()
             plan = Plan([Tell("", "No service is stopped.")])
             if names or scope.removed(state):
-                plan = await _plan_removal(session.client, state, names, DownOptions(), scope.removed(state))
+                plan = await removal.read_and_plan_removal(
+                    session.client, state, names, DownOptions(), scope.removed(state)
+                )
             await session.execute(Plan([*stops, *plan.operations]), state)
 
     def _existing(self, scope: Scope, state: State) -> list[ObjectName]:
@@ -152,49 +159,3 @@ async def stop_within(session: Session, scope: Scope, grace: int | None = None) 
 
 def _given(flags: Mapping[str, bool]) -> list[str]:
     return [flag for flag, is_given in flags.items() if is_given]
-
-
-def _workloads_to_remove(scope: Scope, state: State, *, orphans: bool) -> list[ObjectName]:
-    """Return the workloads that `down` removes: the scope's, their dependents, and the `orphans` if asked for."""
-    chosen = {name for _, name in scope.to_remove(state)}
-    if scope.names:
-        chosen = set(service_selection.with_dependents(shutdown.dependencies(state), chosen))
-    present = list(map(name_of, state.workloads))
-    if orphans and scope.project is not None:
-        known = set(map(naming.label, (*scope.project.services, *scope.project.inactive)))
-        chosen |= {name for _, name in present if name not in known}
-    return [name for name in present if name[1] in chosen]
-
-
-async def _plan_down(client: ProjectClient, state: State, project: Project | None, options: DownOptions) -> Plan:
-    deletion = deletions.plan_deletion(
-        state.project,
-        state.owned,
-        volumes=options.volumes,
-        project=project,
-        facts=await fact_reader.gather_live(client.api, client.namespace) if state.owned else None,
-        all_data=options.all_data,
-    )
-    if deletion.keeps_data:
-        return plan_down(state, deletion, options, owns_namespace=False)
-    try:
-        namespace = await client.find(("Namespace", client.namespace))
-    except StatusError as error:
-        # A role within the namespace need not cover the namespace itself.
-        if error.reason != Reason.FORBIDDEN:
-            raise
-        namespace = None
-    owns_namespace = namespace is not None and is_applied(namespace, client.project)
-    return plan_down(state, deletion, options, owns_namespace=owns_namespace)
-
-
-async def _plan_removal(
-    client: ProjectClient, state: State, names: Sequence[ObjectName], options: DownOptions, named: Sequence[str] = ()
-) -> Plan:
-    services = set(images_of(state.owned[name] for name in names))
-    facts = await fact_reader.gather_live(client.api, client.namespace)
-    facts = shutdown.without_one_offs(facts, await shutdown.one_offs(client, services))
-    deletion = deletions.plan_service_deletion(
-        state, names, facts, volumes=options.volumes, all_data=options.all_data, named=named
-    )
-    return plan_removal(state, deletion, services, options)

@@ -23,7 +23,8 @@ from cli.compose.cluster import parents, saved_records
 from cli.compose.cluster.objects import CLAIM, ProjectClient, containers_of, images_of, references
 from cli.compose.cluster.rollout import Rollout
 from cli.compose.cluster.state import State, being_deleted, read_namespace, read_pods, read_state
-from cli.compose.convert.conversion import ConvertedProject, convert
+from cli.compose.convert.conversion import convert
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.convert.storage.claim_names import compose_name
 from cli.compose.draft import partial_apply, renames

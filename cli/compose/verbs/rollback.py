@@ -22,7 +22,7 @@ from cli.compose.cluster.objects import CLAIM, CRON_JOB, ProjectClient, format_n
 from cli.compose.cluster.revisions import Revision
 from cli.compose.cluster.rollout import RolloutError
 from cli.compose.cluster.state import State, read_state
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.draft import container_data
 from cli.compose.draft.options import ApplyOptions
 from cli.compose.draft.partial_apply import Scope

@@ -23,7 +23,7 @@ from typing import Any, Protocol
 from cli.compose import naming, notes
 from cli.compose.cluster import rollout
 from cli.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient, containers_of
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service import anonymous, one_off
 from cli.compose.images import inspection
 from cli.compose.notes import Note, Weight

@@ -26,7 +26,7 @@ from cli.compose.cluster import parents
 from cli.compose.cluster.objects import ProjectClient, name_of
 from cli.compose.cluster.rollout import RolloutError
 from cli.compose.cluster.state import read_state
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.draft.draft import Draft
 from cli.compose.draft.options import ApplyOptions, Recreate

@@ -9,7 +9,7 @@ import pytest
 
 from cli.compose import naming
 from cli.compose.cluster.objects import RESOURCES, ProjectClient
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.convert.storage.colocation import claims_of
 from cli.compose.draft.options import Consent

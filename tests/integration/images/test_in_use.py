@@ -7,7 +7,7 @@ import pytest
 
 from cli.compose.cluster.history import Entry, History
 from cli.compose.cluster.revisions import Revision
-from cli.compose.convert.conversion import Workload
+from cli.compose.convert.converted import Workload
 from cli.compose.execute.records import RecordDeploy
 from cli.compose.images.cluster_images import keeping_images
 from cli.compose.images.docker_builds import Uploads

@@ -26,7 +26,14 @@ def test_ps_logs_and_exec_import_neither_the_converter_nor_the_planner(tmp_path,
     assert "cli.cluster.users.renewal" in modules
     assert "cli.compose.verbs.containers" in modules
     assert not {"cli.compose.convert.conversion", "cli.compose.execute.session", "grpc", "cryptography"} & modules
+    assert "pydantic" not in modules
     assert sum(name.startswith("kybern") for name in modules) <= MAX_OWN_MODULES
+
+
+def test_restart_imports_neither_the_converter_nor_what_plans_a_deploy():
+    modules = modules_after("import cli.compose.verbs.lifecycle")
+    unused = ("convert.conversion", "observe.observation", "plan.rollback_point", "plan.deletions")
+    assert not {f"cli.compose.{name}" for name in unused} & modules
 
 
 @pytest.mark.parametrize(

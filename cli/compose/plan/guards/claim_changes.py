@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from cli.compose import naming
 from cli.compose.cluster.objects import CRON_JOB, WORKLOADS, ObjectName, containers_of, name_of
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service import anonymous
 from cli.compose.convert.storage.model import DockerVolume
 from cli.compose.draft.options import Consent

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 
 from cli.compose import naming
 from cli.compose.cluster.objects import WORKLOADS, ObjectName, name_of, services_of
-from cli.compose.convert.conversion import COMPLETED
+from cli.compose.convert.converted import COMPLETED
 from cli.compose.draft import renames
 from cli.compose.notes import Note, require_no_blockers
 from cli.compose.observe.added_by_hand import Protection

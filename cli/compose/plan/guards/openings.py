@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from cli.compose.cluster.objects import POLICY, WORKLOADS, ObjectName, name_of, service_of
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.https.ingresses import backend_of
 from cli.compose.notes import Note, Weight
 from cli.compose.observe.added_by_hand import Protection, added_to

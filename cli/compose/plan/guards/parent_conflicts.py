@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Iterator
 from cli.compose.cluster.objects import POLICY, format_name
 from cli.compose.cluster.parents import Inheritance
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service import anonymous
 from cli.compose.draft.options import Consent
 from cli.compose.mounted import COPY_PREFIX

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from cli.compose.cluster.objects import ObjectName, format_name, name_of, selected_by
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.notes import Note, Weight
 from cli.compose.observe.added_by_hand import Protection, added_to, is_balancer, shares_a_port
 from cli.compose.ownership import Document

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from cli.compose.cluster.objects import ObjectName, format_name, name_of
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.https.ingresses import as_entry, backend_of, place_of, restrictions_in
 from cli.compose.notes import Note, Weight
 from cli.compose.observe.added_by_hand import Protection, added_to

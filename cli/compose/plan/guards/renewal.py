@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from cli.compose.cluster.objects import CLAIM, CRON_JOB, ObjectName, name_of
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service import anonymous
 from cli.compose.notes import Note, Weight
 from kybern.claims.users import User, users_in

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from cli.compose import naming
 from cli.compose.cluster.objects import ObjectName, format_name, name_of
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.https.ingresses import (
     as_entry,
     backend_of,

@@ -6,7 +6,8 @@ import copy
 from pathlib import Path
 from typing import Any
 
-from cli.compose.convert.conversion import ConvertedProject, convert
+from cli.compose.convert.conversion import convert
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.draft.same_service import contents
 from cli.compose.load.project import LoadOptions, load

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from tests.unit.cli.compose.converted import converted
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cli.compose import naming
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from kybern.api.records.backups.volume_transfers import PRE_HOOK
 from node.agent.containers.env import expand

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.https_choices import HttpsChoices, Site
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.errors import ComposeError

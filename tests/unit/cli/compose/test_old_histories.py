@@ -8,7 +8,7 @@ import pytest
 from cli.compose.cluster.history import History
 from cli.compose.cluster.objects import CLAIM
 from cli.compose.cluster.revisions import Revision
-from cli.compose.convert.conversion import Workload
+from cli.compose.convert.converted import Workload
 from cli.compose.mounted import Record
 from cli.compose.releases import deploy_list
 

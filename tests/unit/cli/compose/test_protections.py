@@ -4,7 +4,7 @@ import pytest
 
 from cli.compose.cluster.objects import name_of
 from cli.compose.cluster.state import State
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.https.routes import Access, Login, Route, documents
 from cli.compose.notes import Weight
 from cli.compose.ownership import field_manager

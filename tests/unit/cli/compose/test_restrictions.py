@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.errors import ComposeError
 from tests.unit.cli.compose.converted import converted, notes, service

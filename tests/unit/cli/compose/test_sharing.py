@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.draft.options import Consent
 from cli.compose.mounted import Mounted, locations_of

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from cli.compose.cluster.state import State, record_name, record_object
-from cli.compose.convert.conversion import ConvertedProject
+from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.convert.storage import local_files
 from cli.compose.convert.storage.local_files import Tree

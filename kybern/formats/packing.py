@@ -36,7 +36,7 @@ def pack(data: bytes | memoryview) -> bytes:
     return zstandard.compress(data, _LEVEL)
 
 
-def unpack(block: bytes, limit: int = MAX_BLOCK_BYTES) -> bytes:
+def unpack(block: bytes | memoryview, limit: int = MAX_BLOCK_BYTES) -> bytes:
     """What a block holds, which must be 1 to `limit` bytes. Raises PackingError."""
     try:
         if not 0 < zstandard.frame_content_size(block) <= limit:
@@ -59,18 +59,25 @@ async def blocks_of(data: bytes | memoryview) -> bytes:
 
 async def unpacked(stream: AsyncIterable[bytes]) -> AsyncGenerator[bytes, None]:
     """What a stream holds. No block is unpacked before the previous one has been taken. Raises PackingError."""
-    pending = bytearray()
+    # The bytes of a block are copied only if they come in several chunks.
+    parts: list[memoryview] = []
+    missing, is_length = _LENGTH_BYTES, True
     async for chunk in stream:
-        pending += chunk
-        while len(pending) >= _LENGTH_BYTES:
-            end = _LENGTH_BYTES + int.from_bytes(pending[:_LENGTH_BYTES])
-            if end > MAX_BLOCK_BYTES + _MAX_FRAME_OVERHEAD:
-                raise PackingError(f"a packed block is longer than {MAX_BLOCK_BYTES} bytes")
-            if end > len(pending):
+        rest = memoryview(chunk)
+        while rest:
+            parts.append(rest[:missing])
+            rest, missing = rest[missing:], missing - len(parts[-1])
+            if missing:
                 break
-            yield unpack(bytes(pending[_LENGTH_BYTES:end]))
-            del pending[:end]
-    if pending:
+            whole, parts = parts[0] if len(parts) == 1 else b"".join(parts), []
+            if is_length:
+                if not 0 < (missing := int.from_bytes(whole)) <= MAX_BLOCK_BYTES + _MAX_FRAME_OVERHEAD:
+                    raise PackingError(f"a packed block is empty, or longer than {MAX_BLOCK_BYTES} bytes")
+            else:
+                missing = _LENGTH_BYTES
+                yield unpack(whole)
+            is_length = not is_length
+    if parts or not is_length:
         raise PackingError("the packed stream ends within a block")
 
 

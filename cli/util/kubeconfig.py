@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 STORE_VARIABLE = "KYBERN_STORE_CONFIG"
+# A CI machine may make a new cluster for every job.
+MAX_REMEMBERED_CLUSTERS = 100
 
 NamespaceOption = Annotated[
     str, typer.Option("--namespace", "-n", help="Namespace of the object. Default: the kubeconfig's.")
@@ -96,12 +98,16 @@ def _remember_masters(access: Access, known: KnownCluster) -> None:
     with contextlib.suppress(OSError, ValueError, msgspec.MsgspecError):
         saved = msgspec.json.decode(file.read_bytes(), type=tuple[str, tuple[str, ...], bool])
         known.restore_id, known.learned, known.is_in_doubt = saved
+        os.utime(file)
     remembered = known.restore_id, known.learned, known.is_in_doubt
 
     def save() -> None:
         if (told := (known.restore_id, known.learned, known.current != access.server)) != remembered:
             with contextlib.suppress(OSError):
                 atomic_file.write(file, msgspec.json.encode(told))
+                by_last_use = sorted(file.parent.iterdir(), key=lambda path: path.stat().st_mtime_ns)
+                for unused in by_last_use[:-MAX_REMEMBERED_CLUSTERS]:
+                    unused.unlink()
 
     known.on_learn = save
 

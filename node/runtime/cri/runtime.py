@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -17,27 +16,25 @@ from pathlib import Path
 import msgspec
 from typing_extensions import override
 
-from kybern.clock import Clock, SystemClock, until_tick
+from kybern.clock import Clock, SystemClock
 from kybern.config.models import CriRuntime as CriConfig
 from kybern.pb.cri import runtime_pb2 as pb
 from kybern.tasks import spawn_supervised, stop
-from node.kept_files import RESTORE_INTERVAL
 from node.runtime import cdi, confinement, crun, drop_ins, open_files, pod_cgroups, trial
 from node.runtime.cri import config as cri_config
 from node.runtime.cri import (
     containerd_api,
     convert,
-    crio_store,
-    image_mounts,
     log_rotation,
     setup,
 )
 from node.runtime.cri.commands import Commands
 from node.runtime.cri.events import EventSource
+from node.runtime.cri.images import CriImages
+from node.runtime.cri.installation import CRIO, Installation
 from node.runtime.cri.log_rotator import LogRotator
 from node.runtime.cri.statuses import Statuses
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, KIND_TRIAL, POD_CGROUP, shares
-from node.runtime.image_root import MountedImage
 from node.runtime.interface import (
     Container,
     ContainerConfig,
@@ -46,9 +43,7 @@ from node.runtime.interface import (
     ContainerState,
     ContainerUsage,
     ExecResult,
-    Image,
     ImageExporter,
-    ImageFiles,
     LogOptions,
     PodIdentity,
     ProcessLimits,
@@ -60,100 +55,58 @@ from node.runtime.interface import (
     Sandbox,
     SandboxConfig,
 )
-from node.runtime.layers.keeper import LayerKeeper, of_pause
-from node.runtime.layers.model import Layer
 from node.runtime.logs import reader
 from node.runtime.logs.paths import pod_logs
 from node.runtime.oom import OomKills
 from node.runtime.pause import PAUSE_IMAGE
 from node.runtime.processes import kill_member, signal_of
-from node.runtime.references import normalize
-from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, ignore_not_found
-from node.runtime.rpc.image_store import ImageStore
+from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient, ignore_not_found, with_reason
 from node.runtime.stats import cgroups, containers, network
 
-log = logging.getLogger(__name__)
-
-# Seconds.
-_HEALTH_TIMEOUT = 5.0
-_RENAME_INTERVAL = 0.05
 # As long as the kubelet waits. A start that is cut short is undone, and begins again.
 _START_TIMEOUT = 120.0
-# A runtime whose network plugin has just been written looks at the folder within moments.
-_NETWORK_TIMEOUT = 20.0
 # The kernel's report that memory ran out may come after the exit that it caused.
 _SETTLE_TIME = timedelta(seconds=5)
 _KILLED = 137
-_CRIO = "cri-o"
 
 
-class CriRuntime(Runtime, ImageExporter):
+class CriRuntime(CriImages, Runtime, ImageExporter):
     """`node.runtime.interface.Runtime` on a CRI socket."""
 
     def __init__(self, config: CriConfig, *, clock: Clock | None = None) -> None:
         self._config = config
         self._clock = clock or SystemClock()
-        self._client = CriClient(config.endpoint)
-        self._store = ImageStore(self._client, self._clock)
-        self._settings: setup.CriSettings | None = None
-        self._name = ""
+        client = CriClient(config.endpoint)
+        super().__init__(client, Installation(config, client, self._clock), self._clock)
         self._preparing = asyncio.Lock()
         # Network namespace and address of sandboxes that are ready; None for the host's network.
         self._networks: dict[str, tuple[Path, str] | None] = {}
         self._shares: dict[str, frozenset[str]] = {}
         self._pod_groups = pod_cgroups.PodGroups()
-        self._crun = crun.CrunChoice(self._offers_crun, self._try_crun, self._clock)
+        self._crun = crun.CrunChoice(self._installation.offers_crun, self._try_crun, self._clock)
         self._statuses = Statuses(self._client)
-        self._image_ids: dict[str, str] = {}
         self._oom_kills = OomKills()
         self._events = EventSource(self._client, self._states)
-        self._commands = Commands(self._client, self._statuses, self._is_containerd)
+        self._commands = Commands(self._client, self._statuses, self._installation.is_containerd)
         self._log_rotator = LogRotator(self._client, self.containers, self._clock)
         self._upkeep: list[asyncio.Task[None]] = []
 
     @override
     async def version(self) -> RuntimeVersion:
-        request = pb.VersionRequest(version="v1")
-        try:
-            response = await self._client.call(self._client.runtime.Version, request, seconds=_HEALTH_TIMEOUT)
-        except UnimplementedError as error:
-            raise ContainerRuntimeError(
-                f"{self._config.endpoint} does not speak version 1 of the CRI ({error}). containerd does from 1.6 on, "
-                'unless its configuration has "cri" among disabled_plugins',
-                reason="RuntimeUnsuitable",
-            ) from error
-        self._name = response.runtime_name
-        # Learned by `prepare`, which follows the first answer.
-        recursive = self._settings is not None and self._settings.recursive_read_only
-        name, version = response.runtime_name, response.runtime_version
-        parent = self._cgroup_parent(self._settings) if self._settings is not None else ""
-        return RuntimeVersion(
-            name, version, setup.cgroup_version(), recursive, parent, reads_images=name == "containerd"
-        )
+        return await self._installation.version()
 
     @override
     async def prepare(self) -> None:
         """Writes a CNI configuration where the host has none."""
         async with self._preparing:
-            await self.version()
-            self._settings = await self._read_settings()
-            if cni_config := await asyncio.to_thread(setup.prepare_network, self._settings):
-                log.info("pods get their network by %s", cni_config)
-            await self._wait_for_network()
-            if self._name == "containerd":
+            await self._installation.prepare()
+            if self._installation.name == "containerd":
                 await self._recover_images()
             await self._ensure_pause()
             self._upkeep = self._upkeep or [
                 spawn_supervised(self._log_rotator.run, name="log-rotation"),
-                spawn_supervised(self._keep_network, name="cni-configuration"),
+                spawn_supervised(self._installation.keep_network, name="cni-configuration"),
             ]
-
-    async def _keep_network(self) -> None:
-        while True:
-            await asyncio.sleep(until_tick(RESTORE_INTERVAL))
-            # If this fails, so do new sandboxes, which is reported.
-            with contextlib.suppress(OSError):
-                await asyncio.to_thread(setup.restore_network, await self._cached_settings())
 
     @override
     async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
@@ -178,15 +131,20 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def run_sandbox(self, config: SandboxConfig) -> Sandbox:
-        with _with_reason("CreatePodSandboxError"):
+        with with_reason("CreatePodSandboxError"):
             # An older runtime would ignore the field and run the pod as the host's users.
-            if config.first_host_id and config.runtime_handler not in (await self._cached_settings()).user_namespaces:
+            if (
+                config.first_host_id
+                and config.runtime_handler not in (await self._installation.settings()).user_namespaces
+            ):
                 text = "this runtime has no per-pod user namespaces (hostUsers: false)"
                 raise ContainerRuntimeError(f"{text}; they need containerd 2 or CRI-O, with runc 1.2 or crun")
             # Without it the runtime would ask a registry.
             await self._ensure_pause()
             logs = self._config.log_directory
-            message = cri_config.sandbox_config(config, await self._cgroup_of(config.pod, shares(config)), logs)
+            message = cri_config.sandbox_config(
+                config, await self._installation.cgroup_of(config.pod, shares(config)), logs
+            )
             async with self._crun.starting(config) as chosen:
                 request = pb.RunPodSandboxRequest(config=message, runtime_handler=chosen.runtime_handler)
                 response = await self._run_sandbox(request)
@@ -211,7 +169,7 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def stop_sandbox(self, sandbox_id: str) -> None:
-        if self._name == _CRIO:
+        if self._installation.name == CRIO:
             for container in await self._list_containers():
                 if container.pod_sandbox_id == sandbox_id:
                     await self._kill_for_crio(container)
@@ -222,7 +180,7 @@ class CriRuntime(Runtime, ImageExporter):
             except ContainerRuntimeError as failure:
                 # Stopping runs the CNI plugins too, and their folder may have moved.
                 if not failure.unavailable:
-                    await self._follow_changed_settings()
+                    await self._installation.follow_changed_settings()
                 if not await asyncio.to_thread(setup.remove_emptied_results, sandbox_id):
                     raise
                 await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
@@ -244,18 +202,18 @@ class CriRuntime(Runtime, ImageExporter):
                 return
             await asyncio.to_thread(log_rotation.remove_all, pod_logs(self._config.log_directory, pod))
             if POD_CGROUP in shared:
-                await asyncio.to_thread(pod_cgroups.remove, await self._cgroup_of(pod, shared))
+                await asyncio.to_thread(pod_cgroups.remove, await self._installation.cgroup_of(pod, shared))
 
     @override
     async def create_container(self, sandbox: Sandbox, config: ContainerConfig) -> str:
-        with _with_reason("CreateContainerError"):
+        with with_reason("CreateContainerError"):
             shared = await self._shared(sandbox.id)
-            group = await self._cgroup_of(sandbox.pod, shared)
+            group = await self._installation.cgroup_of(sandbox.pod, shared)
             if POD_CGROUP in shared and config.pod_limits is not None:
                 await asyncio.to_thread(self._pod_groups.limit, group, config.pod_limits)
-            if cdi.requested(config) and not (await self._read_settings()).cdi:
+            if cdi.requested(config) and not (await self._installation.read_settings()).cdi:
                 config = await asyncio.to_thread(cdi.inject, config)
-            if self._name == "containerd":
+            if self._installation.name == "containerd":
                 config = open_files.with_usable_limit(config, await self._sandbox_pid(sandbox.id))
             logs = self._config.log_directory
             request = pb.CreateContainerRequest(
@@ -268,7 +226,7 @@ class CriRuntime(Runtime, ImageExporter):
             await asyncio.to_thread(log_rotation.create, pod_logs(logs, sandbox.pod) / request.config.log_path)
             response = await self._client.call(self._client.runtime.CreateContainer, request, seconds=_START_TIMEOUT)
         # CRI-O has made the scope by now.
-        if self._name == "containerd" and group.endswith(".slice") and not config.security.privileged:
+        if self._installation.name == "containerd" and group.endswith(".slice") and not config.security.privileged:
             await asyncio.to_thread(drop_ins.set_oom_policy, f"cri-containerd-{response.container_id}.scope")
         if POD_CGROUP in shared:
             self._pod_groups.created(response.container_id, group, config)
@@ -281,7 +239,7 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def start_container(self, container_id: str) -> None:
-        with _with_reason("RunContainerError"):
+        with with_reason("RunContainerError"):
             # The CRI shows only the labels that the agent has set, and none of the image's.
             if limits := (await self._statuses.read(container_id)).labels.get(cri_config.PROCESS_LIMITS):
                 await containerd_api.set_limits(
@@ -347,7 +305,7 @@ class CriRuntime(Runtime, ImageExporter):
 
     async def _kill_for_crio(self, container: pb.Container | pb.ContainerStatus) -> None:
         """Where the CRI asks for a kill, CRI-O takes the call's whole deadline as a grace period."""
-        if self._name == _CRIO and container.state != pb.CONTAINER_EXITED:
+        if self._installation.name == CRIO and container.state != pb.CONTAINER_EXITED:
             await self.stop_container(container.id, 0)
 
     @override
@@ -355,63 +313,15 @@ class CriRuntime(Runtime, ImageExporter):
         request = pb.UpdateContainerResourcesRequest(
             container_id=container_id, linux=cri_config.update_resources(limits)
         )
-        with _with_reason("ResizeContainerError"):
+        with with_reason("ResizeContainerError"):
             await self._client.call(self._client.runtime.UpdateContainerResources, request, seconds=REQUEST_TIMEOUT)
         # systemd resets it whenever it writes a group's limits.
         await self._adjust_cgroups(container_id)
 
     @override
-    async def image(self, reference: str) -> Image | None:
-        response = await self._image_status(normalize(reference), verbose=True)
-        if not response.HasField("image"):
-            return None
-        image = convert.image(response.image, response.info)
-        if self._name == "containerd" and normalize(reference) in image.tags:
-            with ignore_not_found():
-                return replace(image, tag_digest=(await self._store.target(normalize(reference))).digest)
-        return image
-
-    @override
-    async def image_directory(self) -> Path:
-        response = await self._client.call(
-            self._client.images.ImageFsInfo, pb.ImageFsInfoRequest(), seconds=REQUEST_TIMEOUT
-        )
-        if not response.image_filesystems:
-            raise ContainerRuntimeError("the runtime does not report where it keeps images")
-        return Path(response.image_filesystems[0].fs_id.mountpoint)
-
-    @override
     async def layer_bytes(self) -> Mapping[str, int]:
         """The runtime counts every few seconds."""
         return {item.attributes.id: item.writable_layer.used_bytes.value for item in await self._stats()}
-
-    @override
-    async def images(self) -> Sequence[Image]:
-        """All images except the pause image, which must not be garbage collected."""
-        response = await self._client.call(
-            self._client.images.ListImages, pb.ListImagesRequest(), seconds=REQUEST_TIMEOUT
-        )
-        settings = await self._cached_settings()
-        own = normalize(settings.sandbox_image) if settings.sandbox_image else ""
-        return [convert.image(item) for item in response.images if not item.pinned and own not in item.repo_tags]
-
-    @override
-    async def pull_image(self, reference: str, auth: Mapping[str, str] | None = None) -> Image:
-        """The runtime itself gives up on a pull that makes no progress."""
-        name = normalize(reference)
-        request = pb.PullImageRequest(image=pb.ImageSpec(image=name))
-        if auth:
-            request.auth.username, request.auth.password = auth.get("username", ""), auth.get("password", "")
-            request.auth.identity_token = auth.get("identitytoken", "")
-        with _with_reason("ErrImagePull", gone=False):
-            await self._client.pull(request)
-        return await self._pulled(reference)
-
-    async def _pulled(self, reference: str) -> Image:
-        image = await self.image(reference)
-        if image is None:
-            raise ContainerRuntimeError(f"{reference} is missing after a successful pull", reason="ErrImagePull")
-        return image
 
     @override
     async def remove_image(self, image_id: str) -> None:
@@ -424,43 +334,6 @@ class CriRuntime(Runtime, ImageExporter):
         with ignore_not_found():
             await self._client.call(self._client.images.RemoveImage, request, seconds=_START_TIMEOUT)
 
-    async def receive_image(self, source: str, name: str) -> Image:
-        """See `ImageReceiver`. The CRI has no call that names an image."""
-        if (config := (await self._cached_settings()).crio) is not None:
-            await crio_store.pull_image(config, source, name)
-            return await self._pulled(name)
-        if self._name != "containerd":
-            raise ContainerRuntimeError(f"this needs Docker, containerd or CRI-O; this node runs {self._name}")
-        image = await self.pull_image(source)
-        digests = [digest for digest in image.digests if digest.startswith(f"{source.rpartition(':')[0]}@")]
-        await self._store.rename(source, name, digests)
-        await self._wait_for_name(name, image.id)
-        return image
-
-    async def _wait_for_name(self, name: str, image_id: str) -> None:
-        """The CRI plugin learns of a new name a moment after containerd."""
-        for _ in range(int(REQUEST_TIMEOUT / _RENAME_INTERVAL)):
-            if (named := await self._image(name)) is not None and named.id == image_id:
-                return
-            await asyncio.sleep(_RENAME_INTERVAL)
-        raise ContainerRuntimeError(f"containerd does not show the new name {name}", reason="ErrImagePull")
-
-    async def image_layers(self, image_id: str) -> Sequence[Layer]:
-        """See `LayerStore`."""
-        if self._name != "containerd":
-            return []
-        return await self._store.layers((await self._store.target(image_id)).digest, image_id)
-
-    async def image_config(self, image_id: str) -> bytes:
-        """See `ImageReader`."""
-        return await containerd_api.image_config(self._client, image_id)
-
-    @contextlib.asynccontextmanager
-    async def image_files(self, image_id: str, scratch: Path) -> AsyncIterator[ImageFiles]:
-        """See `ImageReader`."""
-        async with image_mounts.mounted_image(self._store, image_id, scratch / "view"):
-            yield MountedImage(scratch / "view")
-
     async def upper_folder(self, container_id: str) -> Path | None:
         """See `DockerLike`."""
         return await self._store.upper_folder(container_id)
@@ -468,15 +341,6 @@ class CriRuntime(Runtime, ImageExporter):
     async def exec_as(self, container_id: str, command: Sequence[str], options: ProcessOptions) -> ExecResult:
         """See `DockerLike`."""
         return await self._commands.exec_as(container_id, command, options)
-
-    @override
-    async def export_image(self, reference: str, directory: Path) -> None:
-        if self._name != "containerd":
-            raise ContainerRuntimeError(f"image volumes need Docker or containerd; this node runs {self._name}")
-        image = await self.image(reference)
-        if image is None:
-            raise ContainerRuntimeError(f"the image {reference} is not on this node", reason="ErrImagePull")
-        await image_mounts.export_image(self._store, image.id, directory)
 
     @override
     async def exec_sync(
@@ -529,35 +393,14 @@ class CriRuntime(Runtime, ImageExporter):
         await self._commands.close()
         await self._client.close()
 
-    # What the runtime is like.
-
-    async def _is_containerd(self) -> bool:
-        return (self._name or (await self.version()).name) == "containerd"
-
-    async def _read_settings(self) -> setup.CriSettings:
-        response = await self._client.call(
-            self._client.runtime.Status, pb.StatusRequest(verbose=True), seconds=REQUEST_TIMEOUT
-        )
-        if self._name == _CRIO:
-            settings = setup.settings_of_crio(await crio_store.read_config(self._client.socket))
-        else:
-            settings = setup.settings_of(convert.document(response.info, "config"), self._name)
-        return replace(
-            settings,
-            recursive_read_only=convert.recursive_read_only(response),
-            user_namespaces=convert.user_namespaces(response),
-            offers_crun=settings.offers_crun and convert.has_default_features(response, crun.TRIAL.runtime_handler),
-        )
-
-    async def _offers_crun(self) -> bool:
-        return (await self._read_settings()).offers_crun
+    # The trial of crun.
 
     async def _try_crun(self) -> None:
         await self._remove_trials()
         try:
             sandbox = await self.run_sandbox(crun.TRIAL)
             # containerd 2 does not tell the name of a sandbox image that it has.
-            image = (await self._cached_settings()).sandbox_image or PAUSE_IMAGE
+            image = (await self._installation.settings()).sandbox_image or PAUSE_IMAGE
             await self._ensure_pause(image)
             await trial.check_signals(self, sandbox, image)
         finally:
@@ -566,62 +409,6 @@ class CriRuntime(Runtime, ImageExporter):
     async def _remove_trials(self) -> None:
         for sandbox in await self._list_sandboxes(kind=KIND_TRIAL):
             await self.remove_sandbox(sandbox.id)
-
-    async def _cached_settings(self) -> setup.CriSettings:
-        if self._settings is None:
-            self._settings = await self._read_settings()
-        return self._settings
-
-    async def _follow_changed_settings(self) -> None:
-        """The runtime may have been restarted with another folder for CNI plugins, or another cgroup driver."""
-        with contextlib.suppress(ContainerRuntimeError):
-            known, read = await self._cached_settings(), await self._read_settings()
-            if (settings := replace(read, sandbox_image=read.sandbox_image or known.sandbox_image)) != known:
-                await asyncio.to_thread(setup.prepare_network, settings)
-                self._settings = settings
-
-    async def _cgroup_of(self, pod: PodIdentity, shared: frozenset[str]) -> str:
-        """The parent of the control groups of a pod's containers."""
-        parent = self._cgroup_parent(await self._cached_settings())
-        return pod_cgroups.name_of(parent, pod.uid) if POD_CGROUP in shared else parent
-
-    def _cgroup_parent(self, settings: setup.CriSettings) -> str:
-        return self._config.cgroup_parent or pod_cgroups.default_parent(systemd=settings.systemd_cgroups)
-
-    async def _wait_for_network(self) -> None:
-        deadline = self._clock.monotonic() + _NETWORK_TIMEOUT
-        while True:
-            response = await self._client.call(self._client.runtime.Status, pb.StatusRequest(), seconds=REQUEST_TIMEOUT)
-            problem = convert.unmet_condition(response)
-            if problem is None:
-                return
-            if self._clock.monotonic() > deadline:
-                text = f"the container runtime is not ready: {problem.type}: {problem.message or problem.reason}"
-                raise ContainerRuntimeError(text, reason="RuntimeBroken")
-            await asyncio.sleep(0.1)
-
-    async def _ensure_pause(self, name: str = "") -> None:
-        settings = await self._cached_settings()
-        if not (name := name or settings.sandbox_image) or await self._image(name) is not None:
-            return
-        if settings.crio is not None:
-            await crio_store.import_pause(settings.crio)
-        elif self._name == "containerd":
-            image_id = await setup.import_pause(self._store, name)
-            await self._wait_for_name(name, image_id)
-            await LayerKeeper(self).settle(image_id, of_pause)
-
-    async def _recover_images(self) -> None:
-        """Undo what a power cut has done to pulls and to the sandboxes' image. containerd 2 only pins that image."""
-        try:
-            await self._store.drop_interrupted_pulls()
-        except (ContainerRuntimeError, OSError) as failure:
-            log.warning("what interrupted pulls have left cannot be removed: %s", failure)
-        listed = await self._client.call(
-            self._client.images.ListImages, pb.ListImagesRequest(), seconds=REQUEST_TIMEOUT
-        )
-        for image_id in {image.id for image in listed.images} - {image.id for image in await self.images()}:
-            await LayerKeeper(self).settle(image_id, of_pause)
 
     # Sandboxes and containers.
 
@@ -632,10 +419,9 @@ class CriRuntime(Runtime, ImageExporter):
             image = convert.missing_sandbox_image(str(failure))
             if not image:
                 if not failure.unavailable:
-                    await self._follow_changed_settings()
+                    await self._installation.follow_changed_settings()
                 raise convert.explained(failure) from failure
-        # containerd 2 names its sandbox image only when it cannot pull it.
-        self._settings = replace(await self._cached_settings(), sandbox_image=image)
+        await self._installation.learn_sandbox_image(image)
         await self._ensure_pause()
         return await self._client.call(self._client.runtime.RunPodSandbox, request, seconds=_START_TIMEOUT)
 
@@ -694,27 +480,6 @@ class CriRuntime(Runtime, ImageExporter):
         finished = convert.timestamp(status.finished_at)
         return status.exit_code != _KILLED or finished is None or self._clock.now() - finished > _SETTLE_TIME
 
-    async def _image(self, reference: str) -> pb.Image | None:
-        response = await self._image_status(reference, verbose=False)
-        return response.image if response.HasField("image") else None
-
-    async def _image_status(self, reference: str, *, verbose: bool) -> pb.ImageStatusResponse:
-        request = pb.ImageStatusRequest(image=pb.ImageSpec(image=reference), verbose=verbose)
-        response = pb.ImageStatusResponse()
-        with ignore_not_found():
-            response = await self._client.call(self._client.images.ImageStatus, request, seconds=REQUEST_TIMEOUT)
-        return response
-
-    async def _image_id(self, status: pb.ContainerStatus) -> str:
-        """The id of what runs; older runtimes name it by digest, which means the same image for ever."""
-        reference = status.image_id or status.image_ref
-        if reference.startswith("sha256:") or not reference:
-            return reference
-        if reference not in self._image_ids:
-            image = await self._image(reference)
-            self._image_ids[reference] = image.id if image is not None else reference
-        return self._image_ids[reference]
-
     async def _stats(self) -> Sequence[pb.ContainerStats]:
         list_filter = pb.ContainerStatsFilter(label_selector=cri_config.labels_filter(KIND_CONTAINER))
         request = pb.ListContainerStatsRequest(filter=list_filter)
@@ -735,16 +500,3 @@ def _pod_traffic(sandboxes: Sequence[Sandbox]) -> dict[PodIdentity, network.Coun
     """What went over each pod's interface. A pod may have had a sandbox before, whose network is gone."""
     traffic = ((item.pod, network.inside(item.network_namespace)) for item in sandboxes)
     return {pod: counters for pod, counters in traffic if counters is not None}
-
-
-@contextlib.contextmanager
-def _with_reason(reason: str, *, gone: bool | None = None) -> Iterator[None]:
-    """Attach the reason for the pod's status to a runtime error."""
-    try:
-        yield
-    except ContainerRuntimeError as failure:
-        if failure.unavailable or failure.reason != "RuntimeError":
-            raise
-        raise ContainerRuntimeError(
-            str(failure), reason=reason, gone=failure.gone if gone is None else gone
-        ) from failure

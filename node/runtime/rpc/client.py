@@ -170,3 +170,16 @@ def ignore_not_found() -> Iterator[None]:
     except ContainerRuntimeError as failure:
         if not failure.gone:
             raise
+
+
+@contextlib.contextmanager
+def with_reason(reason: str, *, gone: bool | None = None) -> Iterator[None]:
+    """Attach the reason for the pod's status to a runtime error."""
+    try:
+        yield
+    except ContainerRuntimeError as failure:
+        if failure.unavailable or failure.reason != "RuntimeError":
+            raise
+        raise ContainerRuntimeError(
+            str(failure), reason=reason, gone=failure.gone if gone is None else gone
+        ) from failure

@@ -127,8 +127,8 @@ async def test_an_engine_that_hangs(fragile: Backend, survivor: Runtime, monkeyp
     container = await pods.start("sleep 1000")
     for name, seconds in (("HEALTH", 0.5), ("REQUEST", 1.0), ("EVENTS_IDLE", 0.2)):
         monkeypatch.setattr(f"node.runtime.docker.timeouts.{name}", seconds)
-    for name, seconds in (("_HEALTH_TIMEOUT", 0.5), ("REQUEST_TIMEOUT", 1.0)):
-        monkeypatch.setattr(f"node.runtime.cri.runtime.{name}", seconds)
+    for name, seconds in (("installation._HEALTH_TIMEOUT", 0.5), ("runtime.REQUEST_TIMEOUT", 1.0)):
+        monkeypatch.setattr(f"node.runtime.cri.{name}", seconds)
 
     async def follow_events() -> None:
         # The engine may still report the container above before the signal reaches it.

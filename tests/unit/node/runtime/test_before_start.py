@@ -69,7 +69,7 @@ async def test_docker(sandbox_pid: int, privileged: bool) -> None:
 
 async def test_containerd(sandbox_pid: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, privileged: bool) -> None:
     runtime = CriRuntime(models.CriRuntime(endpoint=f"unix://{tmp_path}/cri.sock", log_directory=tmp_path))
-    runtime._settings = setup.CriSettings("pause", systemd_cgroups=True)
+    runtime._installation._settings = setup.CriSettings("pause", systemd_cgroups=True)
     monkeypatch.setattr(runtime._client, "runtime", service := AsyncMock())
     monkeypatch.setattr(setup, "has_oom_groups", lambda: True)
     service.Version.return_value = pb.VersionResponse(runtime_name="containerd")

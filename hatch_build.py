@@ -49,7 +49,7 @@ def generate(root: Path = ROOT) -> list[Path]:
 
 
 class ProtoBuildHook(BuildHookInterface[Any]):
-    """Runs the generator before hatchling collects the files, and records the commit in the wheel or archive."""
+    """Runs the generator before hatchling collects the files, and adds the commit and the upgrade notes."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         root, is_wheel = Path(self.root), self.target_name == "wheel"
@@ -63,6 +63,12 @@ class ProtoBuildHook(BuildHookInterface[Any]):
             stamp.write_text(module["build_of" if is_wheel else "archive_stamp"](root))
             stamp.chmod(0o644)
             build_data["force_include"][str(stamp)] = f"kybern/{stamp.name}" if is_wheel else stamp.name
+            if is_wheel:
+                steps = runpy.run_path(f"{self.root}/docs/upgrade_steps.py")
+                notes = Path(self._scratch.name, "upgrade-notes.yaml")
+                notes.write_bytes(steps["notes_file"](steps["CHANGELOG"].read_text(encoding="utf-8")))
+                notes.chmod(0o644)
+                build_data["shared_data"][str(notes)] = f"share/kybern/{notes.name}"
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         if version != "editable":

@@ -89,7 +89,6 @@ nav:
       - reference/performance.md
       - Releases:
           - changelog.md
-          - reference/upgrade-to-latest.md
           - compatibility.md
   - Design:
       - design/architecture.md
@@ -112,7 +111,6 @@ nav:
       - design/images.md
       - design/ingress.md
       - design/joining.md
-      - design/legacy.md
       - design/liveness.md
       - design/network.md
       - design/node.md

@@ -1,7 +1,7 @@
 """Writes docs/reference from the configuration models and the command-line parsers: `python -m docs.generate`.
 
 A setting's description is the comment directly above its field, and a command's is its help text. Also writes the
-findings' reasons, the help pages and the site's copy of the changelog.
+findings' reasons and the help pages.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ import store.main
 from cli.help import pages as help_pages
 from cli.help import rendering
 from cli.main import application
-from docs import findings, upgrade_page
+from docs import findings
 from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 from lab.main import app as lab_application
@@ -111,16 +111,8 @@ def pages() -> dict[Path, str]:
         REFERENCE / "configuration.md": configuration_page(),
         REFERENCE / "commands.md": commands_page(),
         REFERENCE / "findings.md": f"{_NOTICE}\n\n{findings.page()}",
-        REFERENCE.with_name("changelog.md"): changelog_page(),
-        upgrade_page.FILE: upgrade_page.page(),
         help_pages.FILE: help_file(),
     }
-
-
-def changelog_page() -> str:
-    """A copy of CHANGELOG.md whose links work on the site, which can show only files in `docs`."""
-    text = (upgrade_page.ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
-    return f"{_NOTICE}\n\n{text.replace('](docs/', '](')}"
 
 
 def help_file() -> str:

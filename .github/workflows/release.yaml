@@ -46,7 +46,7 @@ jobs:
           cd dist && sha256sum --check SHA256SUMS
       - run: >
           gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --title "Kybern ${GITHUB_REF_NAME#v}"
-          --notes "[What has changed]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md)"
+          --notes "[What has changed]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/changelog.md)"
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}

@@ -1,4 +1,4 @@
-"""Code for older versions is marked, so that a search finds all of it (docs/design/legacy.md)."""
+"""Code for older versions is marked, so that a search finds all of it (CONTRIBUTING.md)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kybern.version import is_too_old
 from tests.manual import ROOT
 
 _MARK = re.compile(r"(?:Legacy|Stored) \((\d+\.\d+\.\d+)\): ")
-_RELEASES = re.findall(r"^## (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), re.MULTILINE)
+_RELEASES = re.findall(r"^## (\d+\.\d+\.\d+)", (ROOT / "docs/changelog.md").read_text(encoding="utf-8"), re.MULTILINE)
 _NAMES_A_RELEASE = re.compile(
     rf"(?<![\d.])(?:{'|'.join(map(re.escape, _RELEASES))})(?![\d/]|\.\d)|\b[Oo]lder (?:agent|master)s?\b"
 )

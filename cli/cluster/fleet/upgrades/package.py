@@ -45,7 +45,7 @@ class Wheel:
             return f"{release}+{archive.read(stamp).decode().strip()}" if stamp in archive.namelist() else release
 
     def upgrade_notes(self) -> bytes:
-        """Return the wheel's copy of deploy/upgrade-notes.yaml."""
+        """Return the file of upgrade notes that the wheel's build has made from the changelog."""
         with zipfile.ZipFile(io.BytesIO(self.data)) as archive:
             names = (name for name in archive.namelist() if name.endswith("/share/kybern/upgrade-notes.yaml"))
             return next(map(archive.read, names), b"")

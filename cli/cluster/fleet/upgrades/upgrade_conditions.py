@@ -1,6 +1,6 @@
 """Evaluates the upgrade notes' conditions on a cluster's objects. Pure.
 
-An upgrade note in deploy/upgrade-notes.yaml tells users what to do about a change, and names the conditions under which
+An upgrade note in docs/changelog.md tells users what to do about a change, and names the conditions under which
 it applies, such as `claims`. Before `kybern cluster upgrade` changes a machine, `upgrade_notes.py` calls
 `of_objects` to learn which of them the cluster meets.
 

@@ -1,10 +1,10 @@
-"""Selects the upgrade notes that apply to a cluster. deploy/upgrade-notes.yaml has them, and describes their fields.
+"""Selects the upgrade notes that apply to a cluster. They are written in docs/changelog.md.
 
 An upgrade note tells users what to do about a change in a new version, and applies if the cluster meets the note's
 conditions. `kybern cluster upgrade` calls `describe_for_cluster` and prints the result before it upgrades a machine.
 
-All builds between two releases have the same version number. So a note counts as new if a machine's installed copy of
-that file lacks its id.
+A wheel carries the notes in a file, which docs/upgrade_steps.py describes. All builds between two releases have the
+same version number. So a note counts as new if a machine's installed copy of that file lacks its id.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from kybern.version import may_be_older, version
 # does not hold, and is [""] if it holds for the cluster as a whole.
 Met = Mapping[str, Sequence[str]]
 
-_PAGE = "reference/upgrade-to-latest.md"
+_PAGE = "changelog.md"
 PAGE = f"docs/{_PAGE}"
 _WIDTH = 116
 # How many objects a note names. Each may need its own command, so a few examples are not enough.
@@ -64,18 +64,13 @@ class _Table(msgspec.Struct, frozen=True):
     notes: list[Note]
 
 
-def tables_in(text: bytes) -> dict[str, list[Note]]:
-    """Parse a file of upgrade notes, and return the notes by the name of their table. Raises ValueError."""
+def notes_in(text: bytes) -> list[Note]:
+    """Parse a file of upgrade notes, and return all notes. Raises ValueError."""
     try:
         tables = msgspec.yaml.decode(text, type=dict[str, _Table])
     except msgspec.DecodeError as error:
         raise ValueError(str(error)) from error
-    return {name: [replace(note, when=table.when) for note in table.notes] for name, table in tables.items()}
-
-
-def notes_in(text: bytes) -> list[Note]:
-    """Parse a file of upgrade notes, and return all notes. Raises ValueError."""
-    return [note for notes in tables_in(text).values() for note in notes]
+    return [replace(note, when=table.when) for table in tables.values() for note in table.notes]
 
 
 def sort_out(notes: Sequence[Note], met: Met) -> tuple[list[Note], list[Note]]:

@@ -29,13 +29,14 @@ from cli.cluster.fleet.upgrades import (
     upgrade_notes,
 )
 from cli.cluster.host.status_report import ClusterStatus, DaemonRow
+from docs.upgrade_steps import notes_file
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.clock import run_virtual
 from kybern.config.loading import to_builtins
 from kybern.errors import UserError
 from tests.manual import ROOT
 
-NOTES = upgrade_notes.notes_in((ROOT / "deploy/upgrade-notes.yaml").read_bytes())
+NOTES = upgrade_notes.notes_in(notes_file((ROOT / upgrade_notes.PAGE).read_text(encoding="utf-8")))
 
 
 def met(installed: str, *settings: str, objects: Any = None) -> dict[str, Any]:
@@ -57,9 +58,8 @@ def sections(conditions: dict[str, Any]) -> tuple[str, str]:
     return "\n".join(upgrade_notes.describe(NOTES, conditions)), possible
 
 
-def test_every_note_has_its_own_id_and_is_on_the_page_and_its_conditions_exist():
+def test_every_note_has_its_own_id_and_its_conditions_exist():
     assert len({note.id for note in NOTES}) == len(NOTES)
-    assert [note.id for note in NOTES if note.advice not in (ROOT / upgrade_notes.PAGE).read_text()] == []
     assert {name.removeprefix("!") for note in NOTES for name in note.conditions} <= met("0.6.0").keys()
 
 

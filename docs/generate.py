@@ -94,7 +94,7 @@ class _Section(NamedTuple):
 
 
 class _Argument(NamedTuple):
-    """A row in the table of a command's arguments."""
+    """An item in the list of a command's arguments."""
 
     usage: str
     default: str
@@ -195,6 +195,8 @@ def _type_name(info: types.Type, key: str, nested: list[_Section]) -> str:
 
 
 def _number(info: types.IntType | types.FloatType) -> str:
+    if (info.ge, info.le) == (1, 65535):
+        return "port"
     bounds = [
         f"{sign} {bound:,.10g}"
         for sign, bound in ((">", info.gt), ("≥", info.ge), ("<", info.lt), ("≤", info.le))
@@ -323,7 +325,8 @@ def _argparse_row(action: argparse.Action) -> tuple[str, str, str]:
     if action.dest == "config":
         description = description or "The configuration file."
     default = "required" if action.required else _argument_default(action.default)
-    return f"`{usage}`", default, description[:1].upper() + description[1:]
+    sentence = description[:1].upper() + description[1:]
+    return f"`{usage}`", default, sentence and sentence.removesuffix(".") + "."
 
 
 def _argument_default(value: object) -> str:
@@ -333,8 +336,12 @@ def _argument_default(value: object) -> str:
 
 
 def _arguments(rows: Iterable[Sequence[str]]) -> str:
-    listed = list(rows)
-    return _table(("argument", "default", "description"), listed) if listed else ""
+    """A list of arguments. Few have a default, so it follows the description and has no column of its own."""
+    items = []
+    for usage, default, description in rows:
+        ending = {"": "", "required": "Required."}.get(default, f"Default: {default}.")
+        items.append(" ".join(f"- {usage}: {_escape_html(description)} {ending}".split()))
+    return "\n".join(items)
 
 
 def _table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

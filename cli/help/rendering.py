@@ -64,7 +64,7 @@ def description(parameter: Any) -> str:
     """What an argument or an option does, without its default."""
     sentences = [parameter.help or ""]
     if parameter.multiple and "repeat" not in sentences[0].lower():
-        sentences.append("Can be given several times.")
+        sentences.append("Repeatable.")
     if parameter.envvar:
         sentences.append(f"Also read from `{parameter.envvar}`.")
     return " ".join(sentences).strip()

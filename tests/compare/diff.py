@@ -103,10 +103,9 @@ def signature(line: str) -> str:
     return re.sub(r"/[^. ]*|\d+", "", line.partition(": ")[0])
 
 
+# The other causes come from the comparison itself, and tell a user nothing: the reference is older, or has a race.
 _HEADINGS = {
     "deliberate": ("Deliberate", "why"),
-    "version": ("Because the reference is Kubernetes 1.34", "in 1.34"),
-    "race": ("Where Kubernetes gives either result", "why"),
     "open": ("Not fixed", "remark"),
 }
 

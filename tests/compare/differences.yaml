@@ -466,7 +466,7 @@
 
 - subject: Certificates of webhooks and extension API servers
   kybern: One that has no DNS names is accepted if its common name matches; Kubernetes refuses it.
-  reason: Earlier versions accepted it, and an upgrade must not make a webhook refuse every write.
+  reason: Clusters may depend on such a webhook, which would otherwise refuse every write.
 
 - subject: Admission
   kybern: >-

@@ -53,9 +53,11 @@ def _peer(line: str, project: Generated) -> Document:
 
 
 def page() -> str:
-    """The page with a current table at its end."""
+    """The page with a current table of differences."""
     rows = dict.fromkeys(f"| {entry.subject} | {entry.compose} | {entry.kybern} |\n" for entry in entries())
-    return PAGE.read_text().partition(_HEADER)[0] + _HEADER + "".join(rows)
+    before, _, rest = PAGE.read_text().partition(_HEADER)
+    after = rest.partition("\n\n")[2]
+    return f"{before}{_HEADER}{''.join(rows)}\n{after}"
 
 
 if __name__ == "__main__":

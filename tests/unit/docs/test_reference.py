@@ -37,7 +37,7 @@ def test_the_configuration_reference_has_the_keys_that_users_type_as_headings() 
 
 
 def test_an_option_that_many_commands_share_is_described_once() -> None:
-    assert generate.commands_page().count("| `--context CONTEXT` |  | Context of the kubeconfig.") == 1
+    assert generate.commands_page().count("- `--context CONTEXT`: Context of the kubeconfig.") == 1
 
 
 def test_each_command_names_all_of_its_options() -> None:

@@ -113,6 +113,7 @@ CERTIFICATE_EXPIRING = _reason("CertificateExpiring", FOUND_AT_START, ABOUT_CERT
 CERTIFICATE_EXPIRED = _reason("CertificateExpired", BLOCKS_UPGRADE, ABOUT_CERTIFICATE)
 # A [user's kubeconfig](../access.md#when-a-kubeconfig-expires) expires within 30 days, or has within the last 30.
 USER_EXPIRING = _reason("UserExpiring")
+# A certificate is not valid yet, or a master cannot read its own.
 CERTIFICATE_NOT_YET_VALID = _reason("CertificateNotYetValid", BLOCKS_UPGRADE, ABOUT_CERTIFICATE)
 CERTIFICATE_UNREADABLE = _reason("CertificateUnreadable", BLOCKS_UPGRADE, ABOUT_CERTIFICATE)
 # A master's clock differs from the others' by more than 5 s; critical from 60 s. A node's clock differs from the
@@ -228,7 +229,7 @@ DISK_FILLING = _reason("DiskFilling")
 # By [its trend](../troubleshooting.md#two-weeks-ahead), a disk is full within two weeks, or pushed images take more of
 # it than is left.
 DISK_FULL_SOON = _reason("DiskFullSoon")
-# The same for a claim's file system (about the claim).
+# A claim's file system is filling up (about the claim).
 VOLUME_FILLING = _reason("VolumeFilling")
 # The same for a disk that several claims share.
 VOLUME_DISK_FILLING = _reason("VolumeDiskFilling")
@@ -306,6 +307,7 @@ MEMORY_LIMITS_IGNORED = _reason("MemoryLimitsIgnored")
 RESERVED_NOT_ENFORCED = _reason("ReservedNotEnforced")
 # systemd or the kernel refuses a setting of the pods' cgroups, or does not keep it.
 CGROUP_SETTING_REFUSED = _reason("CgroupSettingRefused")
+# The reserved memory leaves pods so little that they are not held to it.
 RESERVED_TOO_LARGE = _reason("ReservedTooLarge", FOUND_AT_START)
 # Pods from before an upgrade use more than is allocatable.
 PODS_OVER_ALLOCATABLE = _reason("PodsOverAllocatable")
@@ -581,6 +583,7 @@ VOLUME_DATA_MISSING = _reason("VolumeDataMissing")
 VOLUME_NODE_LOST = _reason("VolumeNodeLost", BLOCKS_SCHEDULING, SYMPTOM_OF_NODE_DOWN)
 # The node with a claim's data was deleted, and the claim has no backup.
 VOLUME_NODE_DELETED = _reason("VolumeNodeDeleted")
+# A claim's data is missing on its node, and a backup can be restored.
 VOLUME_RESTORABLE = _reason("VolumeRestorable")
 # A [replicated volume](../replicated-volumes.md) has no copies yet, only one that is current, or none that can be used.
 VOLUME_NOT_CREATED = _reason("VolumeNotCreated", BLOCKS_MOUNT)

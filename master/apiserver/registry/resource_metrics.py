@@ -174,7 +174,7 @@ class ResourceMetrics:
     # --- over time
 
     def usage(self, query: UsageQuery) -> bytes:
-        """Use over time, as docs/design/rest.md describes it."""
+        """Use over time, as docs/resources.md describes it."""
         if query.kind == "sites":
             return _over_time(self._scraper.sites.history, sorted(self._sites(query)), TIERS[query.window])
         return _over_time(self._scraper.history, sorted(self._subjects(query)), TIERS[query.window])

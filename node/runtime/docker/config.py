@@ -115,7 +115,7 @@ def sandbox_body(
 ) -> dict[str, Any]:
     """The body of POST /containers/create for a sandbox. `annotations`: whether the engine passes those on.
 
-    Two choices make it cheap (see docs/design/runtime.md for figures). `NetworkDisabled` gives it an empty network
+    Two choices make it cheap. `NetworkDisabled` gives it an empty network
     namespace made by runc itself; network mode `none` would have the engine run a copy of its own binary as a hook.
     And no seccomp filter is compiled for a program of ours that makes four system calls, unless the pod's
     containers see its process: they could make their own calls through it.

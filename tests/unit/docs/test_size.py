@@ -1,4 +1,4 @@
-"""Each page of the manual opens with a short task that shows an example. What follows may be as long as it needs."""
+"""Each subject page opens with a short task that shows an example, and ends before it lists every case."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 from tests.manual import ROOT
 
 MAX_OPENING_WORDS = 500
+MAX_PAGE_WORDS = 3000
 _EXAMPLE = re.compile(r"^ *```[^\n]*\n(.*?)^ *```|^(?<=\n\n)((?: {4}[^\n]*\n)+)", re.DOTALL | re.MULTILINE)
 _MENU = (ROOT / "mkdocs.yml").read_text().partition("\n  - Reference:")[0]
 _PAGES = re.findall(r"[\w/.-]+\.md$", _MENU, re.MULTILINE)
@@ -34,6 +35,11 @@ def test_the_opening_task_is_short(page: str) -> None:
 @pytest.mark.parametrize("page", [page for page in _PAGES if page not in _BEGIN_WITHOUT_AN_EXAMPLE])
 def test_the_opening_task_shows_an_example(page: str) -> None:
     assert words_in_examples(opening((ROOT / "docs" / page).read_text())) > 0
+
+
+@pytest.mark.parametrize("page", _PAGES)
+def test_a_subject_page_has_at_most_3000_words(page: str) -> None:
+    assert len((ROOT / "docs" / page).read_text().split()) <= MAX_PAGE_WORDS
 
 
 def test_the_opening_ends_at_the_second_section() -> None:

@@ -1,7 +1,7 @@
 """Writes docs/reference from the configuration models and the command-line parsers: `python -m docs.generate`.
 
 A setting's description is the comment directly above its field, and a command's is its help text. Also writes the
-findings' reasons, the help pages and the site's copy of the changelog.
+findings' reasons and the help pages.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ import store.main
 from cli.help import pages as help_pages
 from cli.help import rendering
 from cli.main import application
-from docs import findings, upgrade_page
+from docs import findings
 from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
 from lab.main import app as lab_application
@@ -94,7 +94,7 @@ class _Section(NamedTuple):
 
 
 class _Argument(NamedTuple):
-    """A row in the table of a command's arguments."""
+    """An item in the list of a command's arguments."""
 
     usage: str
     default: str
@@ -111,16 +111,8 @@ def pages() -> dict[Path, str]:
         REFERENCE / "configuration.md": configuration_page(),
         REFERENCE / "commands.md": commands_page(),
         REFERENCE / "findings.md": f"{_NOTICE}\n\n{findings.page()}",
-        REFERENCE.with_name("changelog.md"): changelog_page(),
-        upgrade_page.FILE: upgrade_page.page(),
         help_pages.FILE: help_file(),
     }
-
-
-def changelog_page() -> str:
-    """A copy of CHANGELOG.md whose links work on the site, which can show only files in `docs`."""
-    text = (upgrade_page.ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
-    return f"{_NOTICE}\n\n{text.replace('](docs/', '](')}"
 
 
 def help_file() -> str:
@@ -203,6 +195,8 @@ def _type_name(info: types.Type, key: str, nested: list[_Section]) -> str:
 
 
 def _number(info: types.IntType | types.FloatType) -> str:
+    if (info.ge, info.le) == (1, 65535):
+        return "port"
     bounds = [
         f"{sign} {bound:,.10g}"
         for sign, bound in ((">", info.gt), ("≥", info.ge), ("<", info.lt), ("≤", info.le))
@@ -331,7 +325,8 @@ def _argparse_row(action: argparse.Action) -> tuple[str, str, str]:
     if action.dest == "config":
         description = description or "The configuration file."
     default = "required" if action.required else _argument_default(action.default)
-    return f"`{usage}`", default, description[:1].upper() + description[1:]
+    sentence = description[:1].upper() + description[1:]
+    return f"`{usage}`", default, sentence and sentence.removesuffix(".") + "."
 
 
 def _argument_default(value: object) -> str:
@@ -341,8 +336,12 @@ def _argument_default(value: object) -> str:
 
 
 def _arguments(rows: Iterable[Sequence[str]]) -> str:
-    listed = list(rows)
-    return _table(("argument", "default", "description"), listed) if listed else ""
+    """A list of arguments. Few have a default, so it follows the description and has no column of its own."""
+    items = []
+    for usage, default, description in rows:
+        ending = {"": "", "required": "Required."}.get(default, f"Default: {default}.")
+        items.append(" ".join(f"- {usage}: {_escape_html(description)} {ending}".split()))
+    return "\n".join(items)
 
 
 def _table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

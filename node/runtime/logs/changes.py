@@ -17,7 +17,11 @@ from weakref import WeakKeyDictionary
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 # The constants and the event's layout are those of inotify(7).
-_IN_MODIFY, _IN_MOVED_TO, _IN_CREATE, _IN_MOVE_SELF, _IN_ONESHOT = 0x2, 0x80, 0x100, 0x800, 0x8000_0000
+_IN_MODIFY = 0x2
+_IN_MOVED_TO = 0x80
+_IN_CREATE = 0x100
+_IN_MOVE_SELF = 0x800
+_IN_ONESHOT = 0x8000_0000
 _MASK = ctypes.c_uint32(_IN_MODIFY | _IN_MOVED_TO | _IN_CREATE | _IN_MOVE_SELF | _IN_ONESHOT)
 _EVENT = struct.Struct("iIII")
 _OVERFLOW = -1

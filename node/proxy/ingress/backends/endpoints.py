@@ -26,7 +26,8 @@ _PLACEHOLDER = "#endpoints "
 # How a server is loaded that gets its address later.
 NO_ADDRESS = "192.0.2.0:1 disabled"
 # The pool of a spare backend has no Service yet. It is loaded with the servers for this many endpoints.
-_NO_SERVICE, _SPARE_ENDPOINTS = Key("", ""), 2
+_NO_SERVICE = Key("", "")
+_SPARE_ENDPOINTS = 2
 # Backends whose names are equal up to this character are copies of one another, for different Ingresses.
 COPY = "_"
 

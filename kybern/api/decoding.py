@@ -147,6 +147,7 @@ def _json_type(value: Any) -> str:
 
 
 def _duplicates(body: bytes, document: dict[str, Any]) -> list[str]:
+    # A body that equals our own encoding of its document has no key twice, which spares Python's slower parser.
     if msgspec.json.format(body, indent=-1) == msgspec.json.encode(document):
         return []
     # Escapes and numbers have several spellings, so a mismatch proves nothing yet.

@@ -24,7 +24,8 @@ UNOWNED: Mapping[str, frozenset[str]] = {
     ),
 }  # fmt: skip
 
-# Structs that exist even in an empty object. Only their contents can be owned.
+# Structs that exist even in an empty object. Only their contents can be owned. In Kubernetes, Go's zero values
+# decide which structs and lists get an entry of their own (`.`). Here every new one does, except for these.
 _ALWAYS_PRESENT = frozenset({"metadata", "spec", "status", "strategy", "template", "containers"})
 
 

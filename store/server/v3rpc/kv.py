@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from msgspec.structs import replace
-
 from kybern.client.store import SHORT_PAGES, fitting_a_page
 from kybern.pb.etcd import kv_pb2
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
+from kybern.struct import replace
 from store.mvcc.errors import StoreError
 from store.mvcc.outcomes import CompactOutcome, DeleteOutcome, PutOutcome, RangeOutcome, TxnOutcome
 from store.mvcc.ranges import check_range

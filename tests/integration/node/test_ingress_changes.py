@@ -105,6 +105,17 @@ async def _listens(proxy: Proxy) -> bool:
     return await proxy.get("nobody.test/") == "404"
 
 
+async def test_a_rare_kind_of_site_needs_no_reload_either(scene: Scene) -> None:
+    proxy = scene.proxy
+    for name in ("first", "second"):
+        scene.ingress(f"b/{name}", f"{name}.test/", proxy_read_timeout="90")
+    async with proxy.agent():
+        worker = await only_worker(proxy)
+        scene.ingress("b/third", "third.test/", proxy_read_timeout="90")
+        await answered(scene, "third.test/", "b")
+        assert proxy.workers() == worker
+
+
 async def test_a_path_is_never_taken_for_a_command(scene: Scene) -> None:
     proxy = scene.proxy
     async with proxy.agent():

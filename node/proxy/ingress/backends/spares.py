@@ -1,8 +1,8 @@
 """Spare backends, which let a running HAProxy take a new site. Pure.
 
 HAProxy cannot add a backend while it runs, but it can change a server's address. Backends that differ only in their
-site and their servers' addresses have the same shape. A configuration is loaded with a spare one for every few backends
-of a shape, so the more a reload would cost, the less often it is needed.
+site and their servers' addresses have the same shape. A configuration is loaded with spare ones in proportion to its
+size, so the more a reload would cost, the less often it is needed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 from node.proxy.ingress.backends.endpoints import NO_ADDRESS, Pool
 
-_BACKENDS_PER_SPARE = 8
+_BACKENDS_PER_SPARE = 16
 _SITE_BACKEND = re.compile(r"^backend \S+\n  # site .*\n(?:  .*\n)*", re.MULTILINE)
 _CLUSTER_ADDRESS = re.compile(r"^  server service \[?([0-9a-f.:]+?)\]?:(\d+) ", re.MULTILINE)
 
@@ -40,9 +40,14 @@ def spares_for(sections: Iterable[str], token: str) -> dict[str, tuple[str, ...]
 
     `token` must be new for each load, because a command for one replaced worker is sent to all of them.
     """
+    shapes = Counter(map(shape_of, sections))
+    # A shape of a single site often names that site, as for a rate limit, so no other site could take it.
+    shared = {shape: uses for shape, uses in shapes.items() if uses > 1}
+    # A reload costs as much for a rare shape as for a common one, so each also gets an equal share.
+    share = shapes.total() // max(len(shared), 1)
     return {
-        shape: tuple(f"spare-{token}-{kind}-{number}" for number in range(uses // _BACKENDS_PER_SPARE))
-        for kind, (shape, uses) in enumerate(Counter(map(shape_of, sections)).items())
+        shape: tuple(f"spare-{token}-{kind}-{number}" for number in range((uses + share) // _BACKENDS_PER_SPARE))
+        for kind, (shape, uses) in enumerate(shared.items())
     }
 
 

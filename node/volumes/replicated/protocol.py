@@ -233,7 +233,9 @@ def _record_doubt(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
         # Until the peer is heard of, it may be a deposed primary that still runs, which a connection would thaw.
         is_heard_of = record.waiting or copy.link is not Link.STANDALONE
         return replace(record, standing=Standing.SYNCING) if facts.unconfirmed and (is_heard_of or has_failed) else None
-    return replace(record, failed=True, generations=()) if has_failed and not record.failed else None
+    # A restored record may tell of an earlier failure, with generations that the peer had then.
+    is_recorded = record.failed and not record.generations
+    return replace(record, failed=True, generations=()) if has_failed and not is_recorded else None
 
 
 def _record_peer(record: Replication, copy: Copy, _: Facts) -> _Outcome:

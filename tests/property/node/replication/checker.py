@@ -4,8 +4,8 @@
 
 An agent decides on what it has seen, and acts any time later. A write of the record may arrive after its agent has
 given up or died. The controller may ask for any move at any time; that counts as a fault, and so does a timeout.
-A restore of the store brings back any standing of this or an earlier term, with or without a request of the peer. It is
-not counted among the faults.
+A restore of the store brings back any standing of this or an earlier term, with or without a request of the peer
+and a failed disk. It is not counted among the faults.
 The one case that no protocol can tell from a power cut (`_has_no_trace`) is left out, unless `--untraceable` is given.
 """
 
@@ -301,8 +301,12 @@ class Checker:
 @functools.cache
 def _describe(agent: Agent) -> str:
     if (record := agent.write) is not None:
-        return f"writes {record.standing}{', waiting' * record.waiting}{', failed' * record.failed}"
+        return f"writes {_summary(record)}"
     return agent.action.name if agent.action else "decides"
+
+
+def _summary(record: Record) -> str:
+    return f"{record.standing}{', waiting' * record.waiting}{', failed' * record.failed}"
 
 
 @functools.cache
@@ -338,7 +342,9 @@ def _old_records(now: int, *seen: int) -> list[tuple[str, Record]]:
     ]
     # The peer's generation of that time has been replaced since.
     records += [record._replace(waiting=True, generations=(_GONE, 0)) for record in records]
-    return [(f"the store is restored to term {r.term}, {r.standing}{', waiting' * r.waiting}", r) for r in records]
+    # A disk that failed at that time has been working again since.
+    records += [record._replace(failed=True) for record in records if record.standing is not Standing.STALE]
+    return [(f"the store is restored to term {r.term}, {_summary(r)}", r) for r in records]
 
 
 @functools.cache
@@ -347,11 +353,13 @@ def _has_no_trace(record: Record, pair: Pair) -> bool:
 
     All that is stored is then the same as after a plain power cut of both machines, which must need no command.
     """
+    # With generations that the peer no longer has, `failed` is a restored note of an earlier failure.
+    is_recorded = record.disputed or (record.failed and record.generations[:1] != (_GONE,))
     for lacking, other in ((pair.a, pair.b), (pair.b, pair.a)):
         # The other kernel knows by the generation that it is still writing.
         knows = (lacking.primary and lacking.disk is Disk.NONE) or (other.disk is Disk.UP_TO_DATE and other.base)
         is_equal = lacking.interrupted().generation == other.interrupted().generation and not other.interrupted().base
-        if lacking.crashed and not lacking.complete and is_equal and not (knows or record.failed or record.disputed):
+        if lacking.crashed and not lacking.complete and is_equal and not (knows or is_recorded):
             return True
     return False
 

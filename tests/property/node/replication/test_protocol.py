@@ -56,6 +56,12 @@ def forgets_a_failed_disk_after_a_restore(record, node, copy, facts):
     return Step(action=Action.STOP) if forgets else protocol.decide(record, node, copy, facts)
 
 
+def trusts_a_restored_failure(record, node, copy, facts):
+    step = protocol.decide(record, node, copy, facts)
+    is_repeated = record.failed and step == Step(replace(record, generations=()))
+    return protocol.decide(replace(record, generations=()), node, copy, facts) if is_repeated else step
+
+
 @pytest.mark.parametrize(
     ("careless", "order", "restore", "min_copies"),
     [
@@ -66,6 +72,7 @@ def forgets_a_failed_disk_after_a_restore(record, node, copy, facts):
         (trusts_a_restored_request, ["power", "connection", "restore", "disk"], True, 1),
         (connects_to_a_deposed_primary, ["move", "restore", "disk", "power"], True, 2),
         (forgets_a_failed_disk_after_a_restore, ["disk", "power", "restore"], True, 1),
+        (trusts_a_restored_failure, ["restore", "disk", "power"], True, 1),
     ],
 )
 def test_a_window_is_open_without_its_rule_and_closed_with_it(careless, order, restore, min_copies):

@@ -138,6 +138,10 @@ class MakeRoom(Protocol):
         ...
 
 
+# A disk writes this many bytes completely or not at all, even in a power cut.
+SECTOR_SIZE = 512
+
+
 class Host(Protocol):
     """A machine's programs and files, as replicated volumes use them. Methods raise OSError."""
 
@@ -150,5 +154,5 @@ class Host(Protocol):
         ...
 
     async def write(self, path: str, text: str) -> None:
-        """Replace a file's text, durably."""
+        """Replace a file's text, durably. That needs no free space if both texts have `SECTOR_SIZE` bytes."""
         ...

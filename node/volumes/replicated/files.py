@@ -11,7 +11,7 @@ import msgspec
 
 from kybern.api.records.replication import FILES
 from node.disk.policy import NEARLY_FULL_SHARE
-from node.volumes.interface import Host, MakeRoom
+from node.volumes.interface import SECTOR_SIZE, Host, MakeRoom
 
 _MIB = 1 << 20
 
@@ -100,7 +100,9 @@ class CopyFiles:
 
     async def remember(self, memory: Memory) -> None:
         """Write the copy's identity and history to copy.json."""
-        await self._host.write(self._memory, msgspec.json.encode(memory).decode())
+        # The padding lets the file change on a full disk. A copy that had missed a term or a partner there would trust
+        # a restored record, and serve older data.
+        await self._host.write(self._memory, msgspec.json.encode(memory).ljust(SECTOR_SIZE).decode())
 
     async def probe(self) -> None:
         """Test the disk with a small durable write. A full disk does not count as a failure."""

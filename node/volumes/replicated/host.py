@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import shutil
 from pathlib import Path
 
@@ -9,7 +11,7 @@ from typing_extensions import override
 
 from kybern import atomic_file, command
 from kybern.command import CommandResult
-from node.volumes.interface import Host, run_in_thread
+from node.volumes.interface import SECTOR_SIZE, Host, run_in_thread
 
 _TIMEOUT = 600.0
 
@@ -42,7 +44,21 @@ class ThisHost(Host):
         if path.startswith("/sys/"):
             await run_in_thread(lambda: Path(path).write_text(text))
         else:
-            await run_in_thread(lambda: atomic_file.write(Path(path), text.encode()))
+            await run_in_thread(lambda: _replace(Path(path), text.encode()))
+
+
+def _replace(path: Path, data: bytes) -> None:
+    """Replace a file atomically. A full disk has no room for a second file, so there one sector is overwritten."""
+    try:
+        atomic_file.write(path, data)
+    except OSError as error:
+        if error.errno != errno.ENOSPC or len(data) != SECTOR_SIZE or not path.is_file():
+            raise
+        with path.open("r+b", buffering=0) as file:
+            if os.fstat(file.fileno()).st_size != SECTOR_SIZE:
+                raise
+            file.write(data)
+            os.fsync(file.fileno())
 
 
 def has_drbd() -> bool:

@@ -113,6 +113,8 @@ class Replica:
         self._upkeep = Upkeep(self._device, self._files, node.clock)
         self._trash = Trash(node.data_dir, node.clock)
         self._memory: Memory | None = None
+        # Whether copy.json lacks the last change of that history, because the disk had no room for it.
+        self._unsaved = False
         self._old_entry = superseded_entry(volume.uid)
         # Whether that entry of the trash may hold an old copy, which goes once this copy is up to date.
         self._supersedes = True
@@ -343,7 +345,8 @@ class Replica:
     async def _remember(self, volume: StorageObject, record: Replication) -> None:
         """Update the history in copy.json, and purge a superseded copy once this copy is up to date.
 
-        Errors are ignored, because a disk that fails or hangs must not keep its node from stepping down.
+        Errors are ignored, because a disk that fails or hangs must not keep its node from stepping down. Only
+        a write to a full disk is repeated.
         """
         if (before := self._memory) is None or self._is_behind:
             return
@@ -356,16 +359,19 @@ class Replica:
         if self._copy is not None and self._copy.disk is Disk.UP_TO_DATE and self._node.name in record.copies:
             memory = lineage.with_claim(memory, volume, record)
             purges = self._supersedes and bool(memory.claims)
-        if memory == before and not purges:
+        saves = memory != before or self._unsaved
+        if not (saves or purges):
             return
-        self._memory, self._supersedes = memory, self._supersedes and not purges
-        with contextlib.suppress(OSError):
+        self._memory, self._supersedes, self._unsaved = memory, self._supersedes and not purges, False
+        try:
             async with asyncio.timeout(_INSPECTION_INTERVAL):
                 if await self._is_in_place():
-                    if memory != before:
+                    if saves:
                         await self._files.remember(memory)
                     if purges:
                         await self._purge_superseded()
+        except OSError as error:
+            self._unsaved = error.errno == errno.ENOSPC
 
     async def _is_in_place(self) -> bool:
         """Whether the folder still leads to the copy that runs: its disk may have been unmounted, or covered."""

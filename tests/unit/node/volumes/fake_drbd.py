@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kybern.command import CommandError, CommandResult
+from node.volumes.interface import SECTOR_SIZE
 from node.volumes.replicated.drbd import DIRECT_READ
 from node.volumes.replicated.protocol import Action, Disk, Link
 from tests.property.node.replication import kernel
@@ -75,6 +76,8 @@ class FakeMachine:
     reads: int = 0
     # A resynchronization does not end.
     slow: bool = False
+    # The disk has no free block, so only a file of one sector can be replaced.
+    full: bool = False
 
     # --- the kernel
 
@@ -175,6 +178,9 @@ class FakeMachine:
 
     async def write(self, path: str, text: str) -> None:
         self._touch(path)
+        in_place = len(text) == len(self.files.get(path, "")) == SECTOR_SIZE
+        if self.full and "_replicated" in path and not in_place:
+            raise OSError(errno.ENOSPC, "No space left on device")
         self.files[path] = text
 
     def _touch(self, path: str) -> None:

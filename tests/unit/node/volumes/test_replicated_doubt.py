@@ -302,3 +302,32 @@ async def test_a_primary_that_was_alone_starts_again_in_a_new_epoch_without_its_
         await site.until(first.mounted, within=10)
         site.restore(snapshot)
         await site.until(lambda: site.record.standing is Standing.STALE and first.mounted(), within=10)
+
+
+@pytest.mark.parametrize("stays_full", [True, False])
+@virtual
+async def test_after_a_restore_a_node_that_took_over_on_a_full_disk_waits_for_the_next_primary(stays_full):
+    async with Site(nodes=2).working() as site:
+        first, second = await at_rest(site)
+        second.full = True
+        if not stays_full:
+            # A file of another length, as an upgrade finds it, has to wait for room.
+            path = f"{site.record.folder}/copy.json"
+            second.files[path] = second.files[path].strip()
+        site.power_off(first.name)
+        await site.until(lambda: site.runs_on(second.name))
+        snapshot = site.snapshot()
+        site.power_on(first.name)
+        await site.until(site.is_whole)
+        await asyncio.sleep(5)
+        second.full = stays_full
+        await asyncio.sleep(15)
+        site.power_off(second.name)
+        await site.until(lambda: site.runs_on(first.name))
+        await asyncio.sleep(5)
+        site.power_off(first.name)
+        site.restore(snapshot)
+        site.power_on(second.name)
+        await asyncio.sleep(120)
+        assert not second.mounted()
+        assert site.findings()["VolumeUnavailable"].next.text.startswith(f"Bring back node {first.name}")

@@ -1,11 +1,12 @@
 """Parts of replicated volumes: what is read from DRBD, the rules around its ports, parameters and advice."""
 
+import errno
 from ipaddress import IPv4Address
 from unittest.mock import Mock
 
 import pytest
 
-from kybern import reasons
+from kybern import atomic_file, reasons
 from kybern.api.field_errors import Causes
 from kybern.api.records.replication import Policy, Replication, Standing
 from kybern.api.validation import storage
@@ -20,7 +21,8 @@ from node.backup import directories
 from node.health import volumes
 from node.volumes.replicated import drbd
 from node.volumes.replicated.drbd import Device, Endpoints, Status
-from node.volumes.replicated.files import CopyFiles
+from node.volumes.replicated.files import CopyFiles, Memory
+from node.volumes.replicated.host import ThisHost
 from node.volumes.replicated.network import rules_for
 from node.volumes.replicated.protocol import Copy, Disk, Link
 from node.volumes.replicated.upkeep import Upkeep
@@ -139,3 +141,13 @@ async def test_the_folder_of_a_volume_that_is_not_mounted_is_not_gone(unmounted,
     assert not await check.look()
     unmounted.parent.resolve().mkdir()
     assert [finding.reason for finding in await check.look()] == ["VolumeFailing"]
+
+
+async def test_a_copy_remembers_its_history_on_a_full_disk_unless_a_power_cut_could_tear_it(tmp_path, monkeypatch):
+    files = CopyFiles(ThisHost(), str(tmp_path))
+    await files.remember(Memory("one"))
+    monkeypatch.setattr(atomic_file, "write", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+    await files.remember(later := Memory("one", term=12, primary="n2", alone=True))
+    with pytest.raises(OSError, match="No space"):
+        await files.remember(Memory("one", claims=("a" * 36,) * 16))
+    assert await files.memory() == later

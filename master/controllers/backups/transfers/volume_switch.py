@@ -400,9 +400,11 @@ class VolumeSwitch:
         if is_switched(volume):
             restored = await has_epoch_changed(self._client, transfer.revision)
             disposal = evidence.disposal_of_source(target, restored=restored)
-            if disposal is Disposal.DELETE and _record_of(volume, directory) and not replication.of_volume(volume):
-                # The claim has left its replicated file system, whose copies are then deleted as a whole.
-                await self._update(volume.name, _vacated)
+            if disposal is not Disposal.WAIT and _record_of(volume, directory) and not replication.of_volume(volume):
+                # The claim has left its replicated file system, which may never be mounted again. The nodes set its
+                # copies aside as a whole, unless the record lets them delete them.
+                if disposal is Disposal.DELETE:
+                    await self._update(volume.name, _vacated)
                 return True
         else:
             source = await self._inspect_source(volume)

@@ -6,6 +6,7 @@ import pytest
 
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.api.records.backups.volume_transfers import REQUEST, REQUEST_REVISION, TRANSFER
+from kybern.api.records.replication import RECORD
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups.transfers.evidence import Disposal, Seen, disposal_of_target, seen_in
 from tests.unit.master.controllers.backups import replicating, two_claims
@@ -177,3 +178,32 @@ async def test_a_source_that_was_used_between_two_restores_of_the_store_is_set_a
         rig.write("newest")
         await restore_store(rig, switched)
         assert rig.trash == ["newest"]
+
+
+@virtual
+async def test_the_undoing_of_a_conversion_ends_although_its_copies_are_gone():
+    async with replicating.database() as rig:
+        await rig.run("convert", storage_class="replicated")
+        replicated = rig.path()
+        rig.slow[Step.INSPECT] = 5
+        await submit(rig, "move", to_class="local")
+        await rig.until(lambda: rig.path() != replicated)
+        snapshot = rig.volume(), rig.claim()
+        await finish_and_write(rig)
+        await rig.until(lambda: not any(machine.sizes for machine in rig.machines.values()))
+        rig.failing[Step.SET_ASIDE] = "its replicated volume is not mounted here"
+        await restore_store(rig, snapshot)
+        assert rig.data() == "newest"
+        assert not {TRANSFER, RECORD} & rig.volume()["metadata"]["annotations"].keys()
+
+
+@virtual
+async def test_the_copies_are_set_aside_if_the_store_is_restored_while_a_conversion_is_undone():
+    async with replicating.database() as rig:
+        await rig.run("convert", storage_class="replicated")
+        replicated = rig.path()
+        rig.slow[Step.INSPECT] = 5
+        await submit(rig, "move", to_class="local")
+        await rig.until(lambda: rig.path() != replicated)
+        await restore_store(rig, (rig.volume(), rig.claim()))
+        assert [reason for machine in rig.machines.values() for reason in machine.set_aside()] == ["Unknown"] * 2

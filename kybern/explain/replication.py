@@ -148,7 +148,7 @@ def _unusable(record: Replication, claim: Ref, ready: Container[str]) -> Finding
             f"The record of the volume of {claim.name} is older than its copies, as after a restore of the store. "
             f"Node {record.disputed} has the newest copy. Until you choose a copy, it freezes if one is lost."
         )
-        if record.failed:
+        if record.failed and record.disputed == peer:
             cause = (
                 f"The disk of node {primary} failed under the volume of {claim.name}, and then both copies were "
                 f"restarted. Node {peer} has every acknowledged write, unless its own disk had failed just before."

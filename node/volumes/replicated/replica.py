@@ -485,7 +485,7 @@ class Replica:
 
     async def _dispute(self, volume: StorageObject, record: Replication, newest: str) -> bool:
         """Write that the record is older than the copies, and which node has the newest."""
-        return await self._write_record(volume, replace(record, disputed=newest, failed=False))
+        return await self._write_record(volume, replace(record, disputed=newest))
 
     async def _write_record(self, volume: StorageObject, record: Replication) -> bool:
         """Write a replication record with this node's fault added, on condition that the volume has not changed."""

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.records import replication
+from kybern.api.records.replication import Standing
 from kybern.config.models import Cluster
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.node.volumes.fake_drbd import GIB
@@ -61,6 +62,21 @@ async def test_a_retired_node_keeps_a_copy_that_is_newer_than_the_record():
         await site.store(replace(record, peer=spare, retired=(record.peer,), copies=copies))
         await site.until(lambda: not site.record.retired)
         assert site.machines[record.peer].set_aside() == ["Unknown"]
+
+
+@virtual
+async def test_a_retired_node_that_has_been_the_primary_since_disputes_without_changing_what_admission_guards():
+    async with Site().working() as site:
+        await asyncio.sleep(5)
+        record = site.record
+        (spare,) = site.machines.keys() - record.nodes
+        site.power_off(record.primary)
+        site.power_off(spare)
+        await site.until(lambda: site.runs_on(record.peer))
+        await site.store(replace(record, peer=spare, retired=(record.peer,), standing=Standing.SYNCING, failed=True))
+        await site.until(lambda: site.record.disputed == record.peer)
+        assert site.record.failed
+        assert f"Node {record.peer} has the newest copy" in site.findings()["VolumeDisputed"].cause
 
 
 @virtual

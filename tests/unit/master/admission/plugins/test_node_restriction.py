@@ -112,6 +112,11 @@ WRITES: dict[str, list[Write]] = {
             (replicated(**change), replicated(), ONLY_IDENTITY)
             for change in ({"peer": "n3"}, {"folder": "/etc"}, {"blank": True}, {"retired": ("n3",)}, {"size": 2})
         ),
+        (replicated(vacated=True), replicated(), ONLY_IDENTITY),
+        *(
+            (replicated(primary="n3", **change), replicated(primary="n3", retired=("n1",)), ONLY_IDENTITY)
+            for change in ({"failed": True}, {"generations": (1, 0)})
+        ),
         ({}, replicated(), ONLY_IDENTITY),
         ({"status": {"phase": "Released"}}, {}, ONLY_IDENTITY),
         ({}, None, ONLY_IDENTITY),

@@ -68,11 +68,13 @@ def confirmed(memory: Memory, record: Replication, node: str, copy: Copy | None,
     return memory
 
 
-def is_alone(memory: Memory, record: Replication, node: str, copy: Copy | None) -> bool:
+def is_alone(memory: Memory, record: Replication, node: str, copy: Copy | None, *, unconfirmed: bool) -> bool:
     """Whether a copy may have writes that no other copy has. That ends only when DRBD reports an up-to-date peer."""
     if copy is not None and copy.link is Link.CONNECTED and copy.peer_disk is Disk.UP_TO_DATE:
         return False
-    return memory.alone or (node == record.primary and record.standing is Standing.STALE and not record.blank)
+    # A primary does not go on alone under a record that may be a restored one.
+    is_allowed = node == record.primary and record.standing is Standing.STALE and not (record.blank or unconfirmed)
+    return memory.alone or is_allowed
 
 
 def is_passed_over(memory: Memory | None, record: Replication, node: str) -> bool:

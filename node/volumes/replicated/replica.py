@@ -318,9 +318,10 @@ class Replica:
         self._faults.judge(record, self._copy, unconfirmed=self._is_unconfirmed)
         step = protocol.decide(record, name, self._copy, await self._facts(volume, record)) or self._repair(record)
         if (latest := self._memory) and self._copy and lineage.has_other_partner(latest, record, name):
-            # The record is from before a third node got a copy. That node may have taken over, and cannot be asked.
+            # The record is from before a third node got a copy. That node cannot be asked, and may have taken over
+            # if it has caught up.
             if self._copy.link is Link.STANDALONE and self._is_unconfirmed:
-                return lambda: self._dispute(volume, record, latest.partner)
+                return lambda: self._dispute(volume, record, name if latest.alone else latest.partner)
             step = step if self._copy.link is Link.STANDALONE else Step(action=Action.DISCONNECT)
         # A node that was retired and chosen again while it was cut off starts over like any new peer.
         is_new = name == record.peer and record.standing is Standing.STALE and name not in record.copies
@@ -354,7 +355,8 @@ class Replica:
         if not self._is_expected(record) or self._is_foreign(record):
             return
         memory = replace(memory, term=record.term, primary=record.primary) if memory.term < record.term else memory
-        memory = replace(memory, alone=lineage.is_alone(memory, record, self._node.name, self._copy))
+        alone = lineage.is_alone(memory, record, self._node.name, self._copy, unconfirmed=self._is_unconfirmed)
+        memory = replace(memory, alone=alone)
         purges = False
         if self._copy is not None and self._copy.disk is Disk.UP_TO_DATE and self._node.name in record.copies:
             memory = lineage.with_claim(memory, volume, record)

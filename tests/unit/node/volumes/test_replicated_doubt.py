@@ -227,12 +227,16 @@ async def test_after_a_restore_a_restarted_primary_waits_for_the_peer_that_the_r
         await site.until(site.is_whole)
 
 
+@pytest.mark.parametrize("standing", [Standing.CURRENT, Standing.STALE])
 @virtual
-async def test_after_a_restore_two_old_copies_do_not_go_on_without_the_third_node_that_took_over():
+async def test_after_a_restore_two_old_copies_do_not_go_on_without_the_third_node_that_took_over(standing):
     async with Site(rebuildAfter="1m").working() as site:
         first, second = await at_rest(site)
         snapshot = site.snapshot()
         site.power_off(second.name)
+        if standing is Standing.STALE:
+            await asyncio.sleep(20)
+            snapshot = site.snapshot()
         await site.until(lambda: site.is_whole() and site.record.peer != second.name, within=200)
         third = site.record.peer
         await asyncio.sleep(5)
@@ -331,3 +335,24 @@ async def test_after_a_restore_a_node_that_took_over_on_a_full_disk_waits_for_th
         await asyncio.sleep(120)
         assert not second.mounted()
         assert site.findings()["VolumeUnavailable"].next.text.startswith(f"Bring back node {first.name}")
+
+
+@virtual
+async def test_after_a_restore_the_advice_is_not_for_a_third_node_that_had_not_caught_up():
+    async with Site(rebuildAfter="1m").working() as site:
+        first, second = await at_rest(site)
+        snapshot = site.snapshot()
+        (third,) = (site.machines[name] for name in site.machines.keys() - site.record.nodes)
+        first.slow = third.slow = True
+        site.power_off(second.name)
+        await site.until(lambda: site.record.catching_up == third.name, within=200)
+        await asyncio.sleep(5)
+        site.power_off(first.name)
+        site.restore(snapshot)
+        first.slow = False
+        for machine in (first, second):
+            site.power_on(machine.name)
+        await asyncio.sleep(60)
+        assert f"--to {first.name} " in site.findings()["VolumeDisputed"].next.command
+        await site.promote(first.name)
+        await site.until(lambda: site.is_whole() and site.runs_on(first.name))

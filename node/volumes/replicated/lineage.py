@@ -54,6 +54,15 @@ def has_other_partner(memory: Memory | None, record: Replication, node: str) -> 
     return memory is not None and node == record.primary and memory.partner not in ("", record.peer)
 
 
+def newest_holder(memory: Memory, record: Replication, node: str, copy: Copy | None) -> str:
+    """Return the node that has the newest copy, as far as a copy knows whose term is later than the record's.
+
+    A primary's lost peer may have taken over. One that the record does not name never sees it, and so cannot say that.
+    """
+    may_be_deposed = memory.primary == node and not memory.alone and (copy is None or copy.link is not Link.CONNECTED)
+    return memory.partner if may_be_deposed and memory.partner not in ("", *record.nodes) else memory.primary
+
+
 def confirmed(memory: Memory, record: Replication, node: str, copy: Copy | None, revision: int) -> Memory:
     """Return a copy's history with what a later restore is judged by, unless the record is in doubt itself."""
     unconfirmed = is_unconfirmed(memory, revision)

@@ -305,11 +305,20 @@ class Replica:
         Also saves the copy's history, and starts background maintenance when the protocol has nothing to do.
         """
         name = self._node.name
-        if name not in record.nodes or record.disputed:
+        if name not in record.nodes:
             return None
         status = await self._observe(record)
         if (memory := self._memory) is not None and memory.term > record.term and not self._is_foreign(record):
-            return lambda: self._dispute(volume, replace(record, term=memory.term), memory.primary)
+            # This also corrects the dispute of a node that has missed the last term.
+            newest = lineage.newest_holder(memory, record, name, self._copy)
+            return lambda: self._dispute(volume, replace(record, term=memory.term), newest)
+        return None if record.disputed else await self._plan_undisputed(volume, record, status)
+
+    async def _plan_undisputed(
+        self, volume: StorageObject, record: Replication, status: Status | None
+    ) -> Callable[[], Awaitable[bool]] | None:
+        """Do the rest of `_plan`, for a record that nobody disputes and whose term is not outdated."""
+        name = self._node.name
         if name in record.retired:
             self._faults.judge(record, self._copy, unconfirmed=False)
             waits = record.holds_retired and status is None

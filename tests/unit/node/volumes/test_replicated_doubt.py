@@ -356,3 +356,28 @@ async def test_after_a_restore_the_advice_is_not_for_a_third_node_that_had_not_c
         assert f"--to {first.name} " in site.findings()["VolumeDisputed"].next.command
         await site.promote(first.name)
         await site.until(lambda: site.is_whole() and site.runs_on(first.name))
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+@virtual
+async def test_after_a_restore_the_advice_is_for_the_last_of_two_nodes_that_took_over(nodes):
+    async with Site(nodes=nodes, rebuildAfter="1m").working() as site:
+        first, second = await at_rest(site)
+        snapshot = site.snapshot()
+        site.power_off(first.name)
+        await site.until(lambda: site.runs_on(second.name))
+        if nodes == 2:
+            site.power_on(first.name)
+        await site.until(site.is_whole, within=200)
+        _, last = await at_rest(site)
+        site.power_off(second.name)
+        await site.until(lambda: site.runs_on(last.name))
+        await asyncio.sleep(5)
+        site.power_off(last.name)
+        site.restore(snapshot)
+        for machine in (second, last):
+            site.power_on(machine.name)
+            await asyncio.sleep(30)
+        assert f"--to {last.name} " in site.findings()["VolumeDisputed"].next.command
+        await site.promote(last.name)
+        await site.until(lambda: bool(last.mounted()))

@@ -179,6 +179,13 @@ def must_freeze(copy: Copy) -> bool:
     return copy.link is Link.CONNECTED and copy.peer_disk is Disk.NONE and copy.disk is Disk.UP_TO_DATE
 
 
+def serves_from_peer(copy: Copy | None) -> bool:
+    """Whether a primary goes on with the disk of its peer, because its own is not up to date."""
+    if copy is None or not copy.primary or copy.disk is Disk.UP_TO_DATE:
+        return False
+    return copy.link is Link.CONNECTED and copy.peer_disk is Disk.UP_TO_DATE
+
+
 _Outcome = Step | Replication | Action | None
 
 
@@ -257,8 +264,7 @@ def _fence(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
     The write competes with the peer's takeover, and only one of the two succeeds.
     """
     if copy.disk is Disk.NONE or (copy.primary and copy.disk is not Disk.UP_TO_DATE):
-        serves_from_peer = copy.primary and copy.link is Link.CONNECTED and copy.peer_disk is Disk.UP_TO_DATE
-        return None if serves_from_peer and record.whole else Action.STOP
+        return None if serves_from_peer(copy) and record.whole else Action.STOP
     if copy.link is Link.CONNECTED or copy.disk is not Disk.UP_TO_DATE or record.standing is Standing.STALE:
         return None
     if facts.unconfirmed or (record.whole and record.move is Move.TAKEOVER):

@@ -312,6 +312,9 @@ class Replica:
             # This also corrects the dispute of a node that has missed the last term.
             newest = lineage.newest_holder(memory, record, name, self._copy)
             return lambda: self._dispute(volume, replace(record, term=memory.term), newest)
+        if record.disputed == name and memory is not None and memory.partner and protocol.serves_from_peer(self._copy):
+            # Only the peer gets the writes from now on, and a promotion of this copy would overwrite them.
+            return lambda: self._dispute(volume, record, memory.partner)
         return None if record.disputed else await self._plan_undisputed(volume, record, status)
 
     async def _plan_undisputed(

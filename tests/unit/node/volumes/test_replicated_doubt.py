@@ -381,3 +381,22 @@ async def test_after_a_restore_the_advice_is_for_the_last_of_two_nodes_that_took
         assert f"--to {last.name} " in site.findings()["VolumeDisputed"].next.command
         await site.promote(last.name)
         await site.until(lambda: bool(last.mounted()))
+
+
+@virtual
+async def test_a_primary_whose_disk_fails_during_a_dispute_names_the_peer_that_takes_its_writes():
+    async with Site(nodes=2).working() as site:
+        first, second = await at_rest(site)
+        snapshot = site.snapshot()
+        site.power_off(first.name)
+        await site.until(lambda: site.runs_on(second.name))
+        site.power_on(first.name)
+        await site.until(site.is_whole)
+        site.restore(snapshot)
+        await site.until(lambda: site.record.disputed == second.name)
+        second.fail_disk()
+        await asyncio.sleep(20)
+        assert not second.side(site.record.minor).complete
+        assert f"--to {first.name} " in site.findings()["VolumeDisputed"].next.command
+        await site.promote(first.name)
+        await site.until(lambda: site.runs_on(first.name))

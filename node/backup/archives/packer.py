@@ -48,7 +48,9 @@ class Packer:
         self._send = send
         self._held = Held(held)
 
-    async def pack(self, files: Confinement, directory: Path, size: int, *, is_live: bool = False) -> None:
+    async def pack(
+        self, files: Confinement, directory: Path, size: int, *, is_live: bool = False, options: Sequence[str] = ()
+    ) -> None:
         """Send an archive of a directory in a confinement.
 
         With `is_live`, files that change while tar reads them are no error, because the caller detects that itself.
@@ -58,7 +60,16 @@ class Packer:
         """
         reuse_buffers()
         wrapper = ("setpriv", "--pdeathsig", "KILL", "choom", "-n", "500", "--", *files.wrapper)
-        command = [*wrapper, *PACK, *ATTRIBUTES, *_QUIET, "--record-size=256K", f"--directory={directory}", "."]
+        command = [
+            *wrapper,
+            *PACK,
+            *ATTRIBUTES,
+            *options,
+            *_QUIET,
+            "--record-size=256K",
+            f"--directory={directory}",
+            ".",
+        ]
         now, numbers = asyncio.get_running_loop().time, itertools.count()
 
         async def take(piece: bytes) -> None:

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import os
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import IO
 
@@ -50,7 +50,7 @@ class Unpacker:
         self._synced = 0
 
     @classmethod
-    async def start(cls, target: Confinement, disk: Path) -> Unpacker:
+    async def start(cls, target: Confinement, disk: Path, options: Sequence[str] = ()) -> Unpacker:
         """Start tar in `target`.
 
         `disk` is a directory on the same file system that will not be renamed, for syncing.
@@ -60,7 +60,7 @@ class Unpacker:
             said = stack.enter_context(tempfile.TemporaryFile())
             pipe, stdin = map(stack.enter_context, pipes.create(to_program=True))
             process = await asyncio.create_subprocess_exec(
-                *wrapper, *_TAR, f"--directory={target.path}",
+                *wrapper, *_TAR, *options, f"--directory={target.path}",
                 stdin=stdin, stdout=said, stderr=said, pass_fds=(target.namespace,),
                 env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
             )  # fmt: skip

@@ -97,7 +97,10 @@ async def test_a_copy_on_one_node_has_every_kind_of_file_and_keeps_holes(step, t
     fill(old)
     os.mknod(old / "socket", stat.S_IFSOCK)
     (old / "large").write_bytes(os.urandom(5 << 20))
+    for name in ("trusted.overlay.opaque", "trusted.gfid"):
+        os.setxattr(old / "folder", name, b"y")
     await step(Step.COPY, "new", "two", source=pb.VolumeDirectory(path=str(old), identity="one"))
+    assert os.getxattr(new / "folder", "trusted.overlay.opaque") == b"y"
     assert await digest(step, "new", "two") == await digest(step)
     assert (new / "sparse").stat().st_blocks * 512 < 2 << 20
     with pytest.raises(StatusError, match="data is missing"):

@@ -113,6 +113,8 @@ class Replica:
         self._upkeep = Upkeep(self._device, self._files, node.clock)
         self._trash = Trash(node.data_dir, node.clock)
         self._memory: Memory | None = None
+        # Whether copy.json lacks the last change of that history, because the disk had no room for it.
+        self._unsaved = False
         self._old_entry = superseded_entry(volume.uid)
         # Whether that entry of the trash may hold an old copy, which goes once this copy is up to date.
         self._supersedes = True
@@ -303,11 +305,23 @@ class Replica:
         Also saves the copy's history, and starts background maintenance when the protocol has nothing to do.
         """
         name = self._node.name
-        if name not in record.nodes or record.disputed:
+        if name not in record.nodes:
             return None
         status = await self._observe(record)
         if (memory := self._memory) is not None and memory.term > record.term and not self._is_foreign(record):
-            return lambda: self._dispute(volume, replace(record, term=memory.term), memory.primary)
+            # This also corrects the dispute of a node that has missed the last term.
+            newest = lineage.newest_holder(memory, record, name, self._copy)
+            return lambda: self._dispute(volume, replace(record, term=memory.term), newest)
+        if record.disputed == name and memory is not None and memory.partner and protocol.serves_from_peer(self._copy):
+            # Only the peer gets the writes from now on, and a promotion of this copy would overwrite them.
+            return lambda: self._dispute(volume, record, memory.partner)
+        return None if record.disputed else await self._plan_undisputed(volume, record, status)
+
+    async def _plan_undisputed(
+        self, volume: StorageObject, record: Replication, status: Status | None
+    ) -> Callable[[], Awaitable[bool]] | None:
+        """Do the rest of `_plan`, for a record that nobody disputes and whose term is not outdated."""
+        name = self._node.name
         if name in record.retired:
             self._faults.judge(record, self._copy, unconfirmed=False)
             waits = record.holds_retired and status is None
@@ -316,9 +330,10 @@ class Replica:
         self._faults.judge(record, self._copy, unconfirmed=self._is_unconfirmed)
         step = protocol.decide(record, name, self._copy, await self._facts(volume, record)) or self._repair(record)
         if (latest := self._memory) and self._copy and lineage.has_other_partner(latest, record, name):
-            # The record is from before a third node got a copy. That node may have taken over, and cannot be asked.
+            # The record is from before a third node got a copy. That node cannot be asked, and may have taken over
+            # if it has caught up.
             if self._copy.link is Link.STANDALONE and self._is_unconfirmed:
-                return lambda: self._dispute(volume, record, latest.partner)
+                return lambda: self._dispute(volume, record, name if latest.alone else latest.partner)
             step = step if self._copy.link is Link.STANDALONE else Step(action=Action.DISCONNECT)
         # A node that was retired and chosen again while it was cut off starts over like any new peer.
         is_new = name == record.peer and record.standing is Standing.STALE and name not in record.copies
@@ -343,7 +358,8 @@ class Replica:
     async def _remember(self, volume: StorageObject, record: Replication) -> None:
         """Update the history in copy.json, and purge a superseded copy once this copy is up to date.
 
-        Errors are ignored, because a disk that fails or hangs must not keep its node from stepping down.
+        Errors are ignored, because a disk that fails or hangs must not keep its node from stepping down. Only
+        a write to a full disk is repeated.
         """
         if (before := self._memory) is None or self._is_behind:
             return
@@ -351,21 +367,25 @@ class Replica:
         if not self._is_expected(record) or self._is_foreign(record):
             return
         memory = replace(memory, term=record.term, primary=record.primary) if memory.term < record.term else memory
-        memory = replace(memory, alone=lineage.is_alone(memory, record, self._node.name, self._copy))
+        alone = lineage.is_alone(memory, record, self._node.name, self._copy, unconfirmed=self._is_unconfirmed)
+        memory = replace(memory, alone=alone)
         purges = False
         if self._copy is not None and self._copy.disk is Disk.UP_TO_DATE and self._node.name in record.copies:
             memory = lineage.with_claim(memory, volume, record)
             purges = self._supersedes and bool(memory.claims)
-        if memory == before and not purges:
+        saves = memory != before or self._unsaved
+        if not (saves or purges):
             return
-        self._memory, self._supersedes = memory, self._supersedes and not purges
-        with contextlib.suppress(OSError):
+        self._memory, self._supersedes, self._unsaved = memory, self._supersedes and not purges, False
+        try:
             async with asyncio.timeout(_INSPECTION_INTERVAL):
                 if await self._is_in_place():
-                    if memory != before:
+                    if saves:
                         await self._files.remember(memory)
                     if purges:
                         await self._purge_superseded()
+        except OSError as error:
+            self._unsaved = error.errno == errno.ENOSPC
 
     async def _is_in_place(self) -> bool:
         """Whether the folder still leads to the copy that runs: its disk may have been unmounted, or covered."""
@@ -479,7 +499,7 @@ class Replica:
 
     async def _dispute(self, volume: StorageObject, record: Replication, newest: str) -> bool:
         """Write that the record is older than the copies, and which node has the newest."""
-        return await self._write_record(volume, replace(record, disputed=newest, failed=False))
+        return await self._write_record(volume, replace(record, disputed=newest))
 
     async def _write_record(self, volume: StorageObject, record: Replication) -> bool:
         """Write a replication record with this node's fault added, on condition that the volume has not changed."""

@@ -227,12 +227,16 @@ async def test_after_a_restore_a_restarted_primary_waits_for_the_peer_that_the_r
         await site.until(site.is_whole)
 
 
+@pytest.mark.parametrize("standing", [Standing.CURRENT, Standing.STALE])
 @virtual
-async def test_after_a_restore_two_old_copies_do_not_go_on_without_the_third_node_that_took_over():
+async def test_after_a_restore_two_old_copies_do_not_go_on_without_the_third_node_that_took_over(standing):
     async with Site(rebuildAfter="1m").working() as site:
         first, second = await at_rest(site)
         snapshot = site.snapshot()
         site.power_off(second.name)
+        if standing is Standing.STALE:
+            await asyncio.sleep(20)
+            snapshot = site.snapshot()
         await site.until(lambda: site.is_whole() and site.record.peer != second.name, within=200)
         third = site.record.peer
         await asyncio.sleep(5)
@@ -302,3 +306,97 @@ async def test_a_primary_that_was_alone_starts_again_in_a_new_epoch_without_its_
         await site.until(first.mounted, within=10)
         site.restore(snapshot)
         await site.until(lambda: site.record.standing is Standing.STALE and first.mounted(), within=10)
+
+
+@pytest.mark.parametrize("stays_full", [True, False])
+@virtual
+async def test_after_a_restore_a_node_that_took_over_on_a_full_disk_waits_for_the_next_primary(stays_full):
+    async with Site(nodes=2).working() as site:
+        first, second = await at_rest(site)
+        second.full = True
+        if not stays_full:
+            # A file of another length, as an upgrade finds it, has to wait for room.
+            path = f"{site.record.folder}/copy.json"
+            second.files[path] = second.files[path].strip()
+        site.power_off(first.name)
+        await site.until(lambda: site.runs_on(second.name))
+        snapshot = site.snapshot()
+        site.power_on(first.name)
+        await site.until(site.is_whole)
+        await asyncio.sleep(5)
+        second.full = stays_full
+        await asyncio.sleep(15)
+        site.power_off(second.name)
+        await site.until(lambda: site.runs_on(first.name))
+        await asyncio.sleep(5)
+        site.power_off(first.name)
+        site.restore(snapshot)
+        site.power_on(second.name)
+        await asyncio.sleep(120)
+        assert not second.mounted()
+        assert site.findings()["VolumeUnavailable"].next.text.startswith(f"Bring back node {first.name}")
+
+
+@virtual
+async def test_after_a_restore_the_advice_is_not_for_a_third_node_that_had_not_caught_up():
+    async with Site(rebuildAfter="1m").working() as site:
+        first, second = await at_rest(site)
+        snapshot = site.snapshot()
+        (third,) = (site.machines[name] for name in site.machines.keys() - site.record.nodes)
+        first.slow = third.slow = True
+        site.power_off(second.name)
+        await site.until(lambda: site.record.catching_up == third.name, within=200)
+        await asyncio.sleep(5)
+        site.power_off(first.name)
+        site.restore(snapshot)
+        first.slow = False
+        for machine in (first, second):
+            site.power_on(machine.name)
+        await asyncio.sleep(60)
+        assert f"--to {first.name} " in site.findings()["VolumeDisputed"].next.command
+        await site.promote(first.name)
+        await site.until(lambda: site.is_whole() and site.runs_on(first.name))
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+@virtual
+async def test_after_a_restore_the_advice_is_for_the_last_of_two_nodes_that_took_over(nodes):
+    async with Site(nodes=nodes, rebuildAfter="1m").working() as site:
+        first, second = await at_rest(site)
+        snapshot = site.snapshot()
+        site.power_off(first.name)
+        await site.until(lambda: site.runs_on(second.name))
+        if nodes == 2:
+            site.power_on(first.name)
+        await site.until(site.is_whole, within=200)
+        _, last = await at_rest(site)
+        site.power_off(second.name)
+        await site.until(lambda: site.runs_on(last.name))
+        await asyncio.sleep(5)
+        site.power_off(last.name)
+        site.restore(snapshot)
+        for machine in (second, last):
+            site.power_on(machine.name)
+            await asyncio.sleep(30)
+        assert f"--to {last.name} " in site.findings()["VolumeDisputed"].next.command
+        await site.promote(last.name)
+        await site.until(lambda: bool(last.mounted()))
+
+
+@virtual
+async def test_a_primary_whose_disk_fails_during_a_dispute_names_the_peer_that_takes_its_writes():
+    async with Site(nodes=2).working() as site:
+        first, second = await at_rest(site)
+        snapshot = site.snapshot()
+        site.power_off(first.name)
+        await site.until(lambda: site.runs_on(second.name))
+        site.power_on(first.name)
+        await site.until(site.is_whole)
+        site.restore(snapshot)
+        await site.until(lambda: site.record.disputed == second.name)
+        second.fail_disk()
+        await asyncio.sleep(20)
+        assert not second.side(site.record.minor).complete
+        assert f"--to {first.name} " in site.findings()["VolumeDisputed"].next.command
+        await site.promote(first.name)
+        await site.until(lambda: site.runs_on(first.name))

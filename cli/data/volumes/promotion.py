@@ -50,7 +50,7 @@ def promoted(record: Replication, claim: Ref, node: str, ready: Container[str]) 
     # The recorded identity of the node's copy is dropped, so that whatever files the node has are accepted.
     copies = {name: identity for name, identity in record.copies.items() if name != node}
     return replace(
-        record, primary=node, peer=peer, standing=Standing.STALE, waiting=False, move=Move.NONE, term=record.term + 1,
+        record.settled(Standing.STALE), primary=node, peer=peer, move=Move.NONE, term=record.term + 1,
         disputed="", faults={}, copies=copies, retired=tuple({*record.nodes} - {node, peer}),
     )  # fmt: skip
 

@@ -13,7 +13,7 @@ _OLD_VERSION = re.compile(
     rf"(?<![\d.])(?:{'|'.join(map(re.escape, _RELEASES))})(?![\d/+]|\.\d)"
     r"|\b[Oo]lder (?:agents?|clients?|daemons?|masters?|Kybern)\b"
 )
-_MAY_NAME_VERSIONS = ("changelog.md", "upgrade.md", "design/replication.md")
+_MAY_NAME_VERSIONS = ("changelog.md", "upgrade.md")
 
 
 def test_no_page_names_an_old_version() -> None:

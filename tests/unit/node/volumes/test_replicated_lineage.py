@@ -6,10 +6,11 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from cli.data.volumes.promotion import promoted
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.records import replication
-from kybern.api.records.replication import Standing
+from kybern.api.records.replication import Policy, Replication, Standing
 from kybern.config.models import Cluster
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.node.volumes.fake_drbd import GIB
@@ -156,3 +157,11 @@ async def test_a_primary_whose_peer_has_caught_up_keeps_its_copy_through_a_failo
             site.power_on(name)
             await site.until(site.is_whole)
         assert (site.record.term, site.record.copies) == (1, copies)
+
+
+def test_a_promotion_ends_the_doubts_about_the_earlier_primary():
+    record = Replication(
+        "/v", 1, "replicated", Policy(), primary="n1", peer="n2", disputed="n2", failed=True, generations=(7,)
+    )
+    chosen = promoted(record, CLAIM, "n2", {"n1", "n2"})
+    assert (chosen.primary, chosen.failed, chosen.generations) == ("n2", False, ())

@@ -30,6 +30,7 @@ from kybern.backups.steps import RepositorySteps
 from kybern.bootstrap.certificates import ENCRYPTION_FILE
 from kybern.client.encrypted import Keyring
 from kybern.config import encryption
+from kybern.config.rules.volume_backup import is_directory
 from kybern.duration import format_age
 from kybern.errors import UserError
 from kybern.key import Key
@@ -68,6 +69,11 @@ class Source:
         except WrongPasswordError as error:
             hint = "use the latest password of the Secret kube-system/volume-backup-password"
             raise UserError(f"{WRONG_PASSWORD} {self.location}", hint) from error
+        except BackupError as error:
+            if not is_directory(self.location) or "permission denied" not in str(error):
+                raise
+            hint = "the machines write them for root alone: type this command on a master, with sudo"
+            raise UserError(f"you may not read the backups in {self.location}", hint) from error
         if not backups:
             hint = "is it mounted here? If it has only volumes, `kybern backup volume restore` brings those back"
             raise UserError(f"{self.location} has no complete backup of a cluster", hint)

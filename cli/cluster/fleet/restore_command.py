@@ -164,9 +164,14 @@ def script(choice: Restore, init: Step, nodes: int) -> str:
         "--no-start",
     )
     # Two hints are filtered out: this script starts the daemons itself, and `config_files` switches auditing on.
+    # systemctl does not say why a daemon refuses the restored files, so the daemon's own words are printed.
     return f"""{facts.unless_changed(init.machine.facts)}set -o pipefail; mkdir -p credentials
         {command} | sed --unbuffered -e '/^Next: /d' -e '/^note: the audit log is off/d'
-        systemctl --quiet enable --now kybern-store kybern-master kybern-node"""
+        began=$(date +%s); units='kybern-store kybern-master kybern-node'
+        systemctl --quiet enable $units
+        systemctl start $units && exit
+        journalctl --quiet --unit='kybern-*' --since="@$began" --output=cat | grep -E '^kybern-[a-z]+:' | tail -n 3
+        exit 1"""
 
 
 def _inventory_of(first: Facts, wanted: Inventory) -> Inventory:

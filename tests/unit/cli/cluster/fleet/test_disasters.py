@@ -13,13 +13,14 @@ from cli.cluster.fleet.connection.shell import HostError, Shell
 from cli.cluster.fleet.connection.ssh import Connections, Login
 from cli.cluster.fleet.planning import facts, inventory
 from cli.cluster.fleet.planning.inventory import Host, Inventory
+from cli.cluster.fleet.planning.plan import Action
 from cli.cluster.fleet.planning.record import Record
 from cli.shared.passwords import Passwords
 from kybern.clock import SystemClock
 from kybern.errors import UserError
 from kybern.formats.trash import Removal
 from node.volumes.trash import Trash
-from tests.unit.cli.cluster.fleet.machines import bare, member, refusals
+from tests.unit.cli.cluster.fleet.machines import bare, member, planned, refusals
 from tests.unit.cli.cluster.fleet.volumes import claim, listed, volume
 
 
@@ -142,6 +143,20 @@ async def test_a_drill_takes_neither_a_machine_nor_the_file_of_the_original(site
             restore_command.Restore("/backup", Passwords(["secret"]), {}), Login(), *site.arguments(m1=first)
         )
     assert site.changes == []
+
+
+@pytest.mark.parametrize("starts", [True, False])
+def test_a_restore_says_why_its_master_does_not_start(tmp_path, monkeypatch, starts):
+    cause = "kybern-master: scheduler: profile default-scheduler: plugin licences:Licences: No module named 'licences'"
+    programs = f"""kybern() {{ :; }}
+        systemctl() {{ [[ ! $* =~ start|--now ]] || {str(starts).lower()}; }}
+        journalctl() {{ echo "{cause}"; echo 'kybern-master.service: Main process exited'; }}
+        """
+    monkeypatch.setattr(facts, "unless_changed", lambda _: "")
+    init = next(step for step in planned(bare(1)).steps if step.action is Action.INIT)
+    script = restore_command.script(restore_command.Restore("/backup", Passwords(["secret"]), {}), init, 1)
+    done = subprocess.run(["bash", "-ec", programs + script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout.splitlines()) == ((0, []) if starts else (1, [cause]))
 
 
 async def restore_again(site, monkeypatch, revision, file_id, *, is_drill=False, takes_over=False):

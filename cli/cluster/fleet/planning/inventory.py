@@ -199,6 +199,9 @@ def check(inventory: Inventory) -> None:
         raise UserError(f"runtime: {inventory.runtime!r} must be one of {', '.join(RUNTIMES)}")
     if "name" in inventory.settings:
         raise UserError("settings: the cluster's name is not set here", "use --name, or the file's own field `name`")
+    if misplaced := [name for name in node_fields.NAMES if name in inventory.settings]:
+        hint = "write it at the top level of the cluster file, or under a host"
+        raise UserError(f"settings: {misplaced[0]} is not a cluster setting", hint)
     parse_settings(inventory.assignments())
     _check_daemon_fields(inventory)
     try:

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from cli.cluster.fleet import up
-from cli.cluster.fleet.planning import inventory
+from cli.cluster.fleet.planning import inventory, node_fields
 from cli.cluster.fleet.planning.inventory import Host
 from cli.cluster.fleet.planning.plan import Action, Machine, Step
 from cli.cluster.fleet.upkeep import config_files
@@ -129,3 +129,10 @@ def test_a_machine_joins_with_max_pods_and_its_sysctls(role: Literal["node", "ma
     step = Step(action, Machine("m4", Host("h4", role), bare(4)), "10.0.0.4")
     script = up.script(step, wanted, invitation=Invitation("10.0.0.1", "sha256:0", "t"))
     assert script.endswith(" --max-pods=30 '--sysctl=net.*'")
+
+
+@pytest.mark.parametrize("name", node_fields.NAMES)
+def test_a_field_of_the_nodes_below_settings_is_sent_to_its_place(name: str) -> None:
+    with pytest.raises(UserError, match=f"settings: {name} is not a cluster setting") as raised:
+        inventory.parse(f"settings: {{{name}: 30}}\n{of_host('')}".encode())
+    assert raised.value.hint == "write it at the top level of the cluster file, or under a host"

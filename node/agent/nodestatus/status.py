@@ -70,8 +70,17 @@ def resources_of(config: NodeConfig, host: Capacity) -> tuple[dict[str, str], di
         "cpu": _cpu(max(0, host.cpu_milli - reserved_cpu)),
         "memory": left("memory", MEMORY, host.memory_bytes),
         "ephemeral-storage": left("ephemeral-storage", NODE_DISK, host.storage_bytes),
+        "pods": str(_pods_with_addresses(config)),
     }
     return capacity, allocatable
+
+
+def _pods_with_addresses(config: NodeConfig) -> int:
+    """The scheduler does not count addresses, so a pod beyond them would wait here although other nodes have room."""
+    if config.cluster.pod_transport == "cni":
+        return config.max_pods
+    # The range's network, gateway and broadcast addresses go to no pod.
+    return min(config.max_pods, (1 << (32 - config.cluster.node_cidr_bits)) - 3)
 
 
 def extended_resources(node: Node) -> dict[str, Any]:

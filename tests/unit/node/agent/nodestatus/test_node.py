@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from kybern import struct
 from kybern.api import resources
 from kybern.api.errors import unavailable
 from kybern.api.records.nodes import node_leases
@@ -19,6 +20,7 @@ from kybern.client import kinds
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informer
 from kybern.clock import run_virtual
+from kybern.config.models import Cluster
 from kybern.config.rules.thresholds import NODE_DISK
 from node.agent.eviction.manager import SignalObservation
 from node.agent.images.gc import items_of
@@ -183,6 +185,24 @@ def test_allocatable_excludes_reserved_resources_and_eviction_thresholds(tmp_pat
     assert (capacity["cpu"], allocatable["cpu"]) == ("4", "3750m")
     assert (capacity["memory"], allocatable["memory"]) == (f"{8 * 2**20}Ki", f"{7 * 2**20 - 100 * 1024}Ki")
     assert (allocatable["ephemeral-storage"], allocatable["pods"]) == (f"{2**30 * 9 // 10}Ki", "110")
+
+
+@pytest.mark.parametrize(
+    ("max_pods", "cluster", "allocatable"),
+    [
+        (253, Cluster(), "253"),
+        (500, Cluster(), "253"),
+        (500, Cluster(node_cidr_bits=22), "500"),
+        (110, Cluster(node_cidr_bits=29), "5"),
+        (500, Cluster(pod_transport="cni"), "500"),
+    ],
+)
+def test_a_node_offers_no_more_pods_than_it_has_addresses(
+    tmp_path: Path, max_pods: int, cluster: Cluster, allocatable: str
+) -> None:
+    config = struct.replace(Bench(tmp_path, max_pods=max_pods).config, cluster=cluster)
+    amounts = resources_of(config, Capacity(4000, 8 * 2**30, 2**40))
+    assert [each["pods"] for each in amounts] == [str(max_pods), allocatable]
 
 
 def test_os_image() -> None:

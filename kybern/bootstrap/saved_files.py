@@ -24,6 +24,8 @@ from kybern.struct import replace
 
 _Config = TypeVar("_Config")
 
+# The folder beside master.yaml in which a master finds the administrator's scheduler plugins.
+PLUGINS = "plugins"
 _CA_KEY = "pki/ca.key"
 _TOKEN_KEY = "pki/service-account.key"  # noqa: S105 - a file name
 _AUTHENTICATION = "authentication.yaml"
@@ -53,6 +55,8 @@ def collect(config: MasterConfig) -> Files:
             for name in ("store.yaml", "pki/store-ca.crt", "pki/store-ca.key")
             if presence.exists(folder / name)
         },
+        # A master does not start without the plugins that its configuration names.
+        **{str(path.relative_to(folder)): path for path in (folder / PLUGINS).rglob("*.py") if presence.is_file(path)},
     }
     try:
         files = {name: path.read_bytes() for name, path in paths.items() if path is not None}
@@ -122,6 +126,7 @@ def restored(saved: Mapping[str, bytes], file: ClusterFile, layout: Layout, now:
     files |= admin_files(file, ca, now, CERTIFICATE_LIFETIME, name)
     # The CA's file may hold a second CA.
     files |= {kept: saved[kept] for kept in (CA_FILE, _AUTHENTICATION, _AUDIT_POLICY) if kept in saved}
+    files |= {path: text for path, text in saved.items() if path.startswith(f"{PLUGINS}/")}
     result = RestoredFiles(files)
     store = fresh = store_config(file, name, layout)
     if "store.yaml" in saved:

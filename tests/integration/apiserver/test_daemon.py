@@ -14,7 +14,7 @@ import pytest
 
 from kybern import atomic_file
 from kybern.config.loading import dump
-from kybern.config.models import MasterConfig, Tls
+from kybern.config.models import MasterConfig, SchedulerConfig, SchedulerProfile, Tls
 from kybern.pki import Identity, issue, new_ca, new_private_key_pem
 from master.main import main
 from tests.integration.apiserver.certificates import Certificates, free_address
@@ -76,6 +76,15 @@ def test_missing_or_invalid_configuration(tmp_path: Path, settings: dict[str, An
     code, err = refusal(write(tmp_path, settings, "rest_adress: 127.0.0.1:1\n"))
     assert code == 78
     assert "rest_adress" in _one_line(err)
+
+
+async def test_a_scheduler_plugin_is_found_beside_the_configuration(tmp_path: Path, settings: dict[str, Any]) -> None:
+    (tmp_path / "plugins").mkdir()
+    (tmp_path / "plugins/own_rules.py").write_text("def Rule(handle): raise ValueError('it was loaded')")
+    scheduler = SchedulerConfig([SchedulerProfile(enabled=["own_rules:Rule"])])
+    code, err = await run(write(tmp_path, settings | {"scheduler": scheduler}))
+    assert code == 78
+    assert "plugin own_rules:Rule: it was loaded" in _one_line(err)
 
 
 def test_a_certificate_that_has_expired_or_is_of_another_ca(

@@ -130,6 +130,8 @@ def test_a_restore_without_the_file_brings_the_description_back(site: Site) -> N
     laptop = Laptop(site["laptop"])
     shown(laptop, "kybern backup run && kybern backup password >password")
     shown(laptop, f"kybern cluster destroy <<<kybern && rm -f {FILE} .kube/config")
+    # New machines would not have the scheduler plugin, which the backup's master.yaml names.
+    site["m1"]("rm -r /etc/kybern/plugins")
     machines = "root@203.0.113.1 root@203.0.113.4"
     shown(laptop, f"kybern cluster restore /mnt/backup {machines} --take-over --password-file password")
     assert described(laptop, "m1") == ({REGION: "fsn"}, [], "40")

@@ -60,6 +60,17 @@ def test_the_restored_master_has_the_keys_and_the_files_that_the_settings_name(o
     assert is_prepared(layout)
 
 
+def test_the_restored_master_has_the_scheduler_plugins(original, tmp_path):
+    sources = {"plugins/licences.py": "class Licences: ...", "plugins/rules/__init__.py": ""}
+    for name, text in (sources | {"plugins/__pycache__/licences.cpython-314.pyc": "compiled"}).items():
+        (original.folder / name).parent.mkdir(exist_ok=True)
+        (original.folder / name).write_text(text)
+    saved = saved_files.collect(load(original.folder / "master.yaml", MasterConfig))
+    new = tmp_path / "new"
+    saved_files.restored(saved, NEW, Layout(new, tmp_path / "new-data"), pki.utc_now()).write(new)
+    assert {str(path.relative_to(new)): path.read_text() for path in new.glob("plugins/**/*.*")} == sources
+
+
 def test_a_machine_of_a_cluster_is_not_restored_onto(original):
     with pytest.raises(UserError, match="belongs to a cluster, and nothing was changed"):
         is_prepared(original)

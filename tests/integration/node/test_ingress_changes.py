@@ -13,10 +13,12 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.types.ingresses import RESERVED_HOSTS
+from kybern.config.models import Cluster
 from node.proxy.ingress.haproxy import process
 from node.proxy.ingress.server import IngressServer
 from tests.integration.node.ingress_proxy import Proxy, until
 from tests.integration.node.ingress_scene import Scene, scene_in
+from tests.unit.node.proxy.objects import service_document
 from tests.waiting import eventually_async
 
 ALSO_PLAIN = {"ssl_redirect": "false"}
@@ -114,6 +116,30 @@ async def test_a_rare_kind_of_site_needs_no_reload_either(scene: Scene) -> None:
         scene.ingress("b/third", "third.test/", proxy_read_timeout="90")
         await answered(scene, "third.test/", "b")
         assert proxy.workers() == worker
+
+
+async def test_a_backend_that_is_used_again_keeps_to_network_policies(scene: Scene) -> None:
+    proxy, address = scene.proxy, "127.1.0.5"
+    proxy.live.set(Cluster(pod_cidr="127.1.0.0/16"))
+    proxy.client.put(resources.NETWORK_POLICIES, {"metadata": {"namespace": "vault", "name": "closed"}, "spec": {}})
+    proxy.client.put(resources.PODS, {"metadata": {"namespace": "c", "name": "own"}, "status": {"podIP": address}})
+    headless = service_document("web", "None", namespace="c", ports=[{"name": "http", "port": 80}])
+    proxy.client.put(resources.SERVICES, headless)
+    scene.endpoint("c/web", await scene.serve("pod", address=address), address=address)
+    scene.ingress("c/site", "site.test/", **ALSO_PLAIN)
+    async with proxy.agent():
+        worker = await only_worker(proxy)
+        await answered(scene, "site.test/", "pod")
+        scene.ingress("c/site", **ALSO_PLAIN)
+        await answered(scene, "site.test/", 404)
+        await proxy.settle(reload=False)
+        await proxy.client.delete(resources.PODS, "own", "c")
+        heir = {"metadata": {"namespace": "vault", "name": "heir"}, "status": {"podIP": address}}
+        proxy.client.put(resources.PODS, heir)
+        await proxy.settle(reload=False)
+        scene.ingress("c/site", "site.test/", **ALSO_PLAIN)
+        await proxy.settle(reload=False)
+        assert (await answer(scene, "site.test/"), proxy.workers()) == (503, worker)
 
 
 async def test_a_path_is_never_taken_for_a_command(scene: Scene) -> None:

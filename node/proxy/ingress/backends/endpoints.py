@@ -154,6 +154,8 @@ class Pools:
         self._backends: dict[Key, list[_Backend]] = defaultdict(list)
         # The backends that held requests when a reload replaced their worker.
         self._left_holding: dict[Key, set[tuple[str, Pool]]] = {}
+        # The backends to which no route leads at present.
+        self._unused: frozenset[str] = frozenset()
         # Whether a backend has more endpoints than servers, so that it should be reloaded.
         self.outgrown = False
         used: Counter[str] = Counter()
@@ -224,6 +226,14 @@ class Pools:
                 self._backends[pool.service].append(backend)
         self._parts[spare] = parts
         return [part.pool.service for part in parts if isinstance(part, _Backend)]
+
+    def set_unused(self, names: frozenset[str]) -> set[Key]:
+        """Note to which backends no route leads. Returns the Services of those that are used again, for `update`.
+
+        Nobody follows the pods behind an unused backend's endpoints, so an address may be a protected pod's by now.
+        """
+        resumed, self._unused = self._unused - names, names
+        return {part.pool.service for name in resumed for part in self._parts[name] if isinstance(part, _Backend)}
 
     def update(self, service: Key, slices: Slices) -> list[str]:
         """Take over a Service's endpoints. Returns the commands that do the same in HAProxy."""

@@ -78,6 +78,8 @@ class Change:
     """First the spare backends get their sections in `taken`, and then the commands are sent."""
 
     taken: Mapping[str, str]
+    # The backends that stay in HAProxy though no route leads to them afterwards.
+    unused: frozenset[str]
     commands: list[str]
     outcome: Loaded
 
@@ -115,7 +117,8 @@ def _change(loaded: Loaded, files: Files, paths: Mapping[str, str]) -> Change:
     for name in (name for name in _LOOKUPS if name in paths and files.texts[name] != loaded.files.texts[name]):
         added, removed = _lookup_commands(paths[name], loaded.files.texts[name], files.texts[name])
         additions, removals = additions + added, removed + removals
-    return Change(taken, additions + removals, Loaded(files, rest, backends, left, lines, last_line))
+    unused = frozenset(backends.values()).difference(backends[section] for section in sections)
+    return Change(taken, unused, additions + removals, Loaded(files, rest, backends, left, lines, last_line))
 
 
 def _renamed(text: str, names: Mapping[str, str]) -> str:

@@ -140,13 +140,18 @@ class Loader:
                 return False
             self._loaded, self._staged, self._unsaved = (change.outcome, paths), staged, False
         await asyncio.to_thread(self._folder.prune, staged)
-        return not self.stale
+        return True
 
     async def _carry_out(self, change: changes.Change, pools: Pools) -> None:
         for spare, section in change.taken.items():
             await self.haproxy.command(spares.address_commands(spare, section))
             for service in pools.take(spare, section):
                 await self._update(pools, service)
+        for service in pools.set_unused(change.unused):
+            await self._update(pools, service)
+        if self.stale:
+            # No route may lead to a backend that still has a server which it was to lose.
+            raise RoutingError("a backend has not taken all changes of its endpoints")
         self.counters.follow_sites(await asyncio.to_thread(change.outcome.sites))
         await self.haproxy.command(change.commands)
 

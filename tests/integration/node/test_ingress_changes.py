@@ -12,13 +12,14 @@ from pathlib import Path
 import pytest
 
 from kybern.api import resources
+from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.types.ingresses import RESERVED_HOSTS
 from kybern.config.models import Cluster
 from node.proxy.ingress.haproxy import process
 from node.proxy.ingress.server import IngressServer
 from tests.integration.node.ingress_proxy import Proxy, until
 from tests.integration.node.ingress_scene import Scene, scene_in
-from tests.unit.node.proxy.objects import service_document
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 from tests.waiting import eventually_async
 
 ALSO_PLAIN = {"ssl_redirect": "false"}
@@ -140,6 +141,29 @@ async def test_a_backend_that_is_used_again_keeps_to_network_policies(scene: Sce
         scene.ingress("c/site", "site.test/", **ALSO_PLAIN)
         await proxy.settle(reload=False)
         assert (await answer(scene, "site.test/"), proxy.workers()) == (503, worker)
+
+
+async def test_a_backend_that_is_used_no_more_does_not_keep_a_terminating_pod_waiting(scene: Scene) -> None:
+    proxy, addresses = scene.proxy, {"old": "127.0.0.2", "new": "127.0.0.3"}
+    ports = {name: await scene.serve(name, address=address) for name, address in addresses.items()}
+
+    def deploy(port_name: str, pod: str, *terminating: str) -> None:
+        service = service_document("web", "127.0.0.1", namespace="c", ports=[{"name": port_name, "port": 1}])
+        pods = [endpoint(addresses[pod]), *(endpoint(addresses[n], ready=False, terminating=True) for n in terminating)]
+        proxy.client.put(resources.SERVICES, service)
+        listed = slice_document(pods, namespace="c", ports=[{"name": port_name, "port": ports[pod]}])
+        proxy.client.put(resources.ENDPOINT_SLICES, listed)
+        backend = {"service": {"name": "web", "port": {"number": 1}}}
+        annotations = {f"{NGINX}ssl-redirect": "false"}
+        proxy.ingress("c/site", "site.test/other", annotations=annotations, defaultBackend=backend)
+
+    deploy("before", "old")
+    async with proxy.agent() as server:
+        worker = await only_worker(proxy)
+        deploy("after", "new", "old")
+        await proxy.settle(reload=False)
+        assert (await answer(scene, "site.test/"), proxy.workers()) == ("new", worker)
+        await eventually_async(lambda: server.has_stopped([addresses["old"]]), "the old pod may end")
 
 
 async def test_a_path_is_never_taken_for_a_command(scene: Scene) -> None:

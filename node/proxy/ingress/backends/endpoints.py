@@ -203,7 +203,7 @@ class Pools:
             return False
         # A backend that has no server and does not hold uses the cluster address, which leads to terminating pods.
         own = (backend for each, _ in listed for backend in self._backends.get(Key(each.namespace, each.service), ()))
-        if not all(backend.numbers or backend.holds for backend in own):
+        if not all(backend.numbers or backend.holds or backend.name in self._unused for backend in own):
             return False
         wanted = set(map(parse_any, addresses))
         backends = (backend for of_service in self._backends.values() for backend in of_service)

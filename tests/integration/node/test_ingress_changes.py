@@ -166,6 +166,25 @@ async def test_a_backend_that_is_used_no_more_does_not_keep_a_terminating_pod_wa
         await eventually_async(lambda: server.has_stopped([addresses["old"]]), "the old pod may end")
 
 
+async def test_a_request_that_has_chosen_a_backend_before_a_change_still_meets_the_guards(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    proxy, command = scene.proxy, process.Haproxy.command
+
+    async def with_the_old_route(haproxy: process.Haproxy, commands: list[str]) -> None:
+        # Another thread of HAProxy can carry out a whole change between two lookups of one request.
+        await command(haproxy, [line for line in commands if "prefix.map shop.test/" not in line])
+
+    scene.ingress("b/open", "shop.test/", **ALSO_PLAIN)
+    scene.ingress("b/admin", "shop.test/admin", whitelist_source_range="192.0.2.0/24")
+    async with proxy.agent():
+        worker = await only_worker(proxy)
+        monkeypatch.setattr(process.Haproxy, "command", with_the_old_route)
+        await proxy.client.delete(resources.INGRESSES, "open", "b")
+        await proxy.settle(reload=False)
+        assert (await scene.uris("shop.test/x", "shop.test/%61dmin"), proxy.workers()) == (["/x", 400], worker)
+
+
 async def test_a_path_is_never_taken_for_a_command(scene: Scene) -> None:
     proxy = scene.proxy
     async with proxy.agent():

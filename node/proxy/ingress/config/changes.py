@@ -19,13 +19,14 @@ from node.proxy.ingress.config.annotations.redirects import SECURED
 from node.proxy.ingress.config.compiler import CERTIFICATES, CONFIG, Files
 from node.proxy.ingress.config.sites import sites_in
 
+_OWNERS = "owners.map"
 # Entries are added in this order, and removed in the opposite one, so that a route never lacks what restricts it.
 _LOOKUPS = (
-    "owners.map", "servers.list", "hosts.map", "solvers.list", "challenged.list", SECURED,
+    _OWNERS, "servers.list", "hosts.map", "solvers.list", "challenged.list", SECURED,
     "exact.map", "prefix.map", "defaults.map",
 )  # fmt: skip
 # The lookups whose keys or values are backends. A value may go on after a colon.
-_NAMING = ("owners.map", "exact.map", "prefix.map", "defaults.map")
+_NAMING = (_OWNERS, "exact.map", "prefix.map", "defaults.map")
 _BACKEND = re.compile(r"(?<![^\n ])(?:service|guarded)-\w+(?=[\n :])")
 # A tenant writes paths, and other characters may be syntax of the runtime API.
 _PLAIN_ENTRY = re.compile(r"[\w*/][\w*/.:@%~+=,-]*( [\w.:*-]+)?", re.ASCII)
@@ -112,7 +113,10 @@ def _change(loaded: Loaded, files: Files, paths: Mapping[str, str]) -> Change:
         backends[section], left[shape] = left[shape][0], left[shape][1:]
         taken[backends[section]] = section
     moved = {name: backends[s] for s in sections if (name := spares.name_of(s)) != backends[s]}
-    files = replace(files, texts={**files.texts, **{name: _renamed(files.texts[name], moved) for name in _NAMING}})
+    texts = {name: _renamed(files.texts[name], moved) for name in _NAMING}
+    # A request may have chosen a backend just before its route goes, and would meet no guard if that had no owner.
+    texts[_OWNERS] = _merged(loaded.files.texts[_OWNERS], texts[_OWNERS])
+    files = replace(files, texts={**files.texts, **texts})
     additions, removals, lines, last_line = _certificate_commands(loaded, files, paths[CERTIFICATES])
     for name in (name for name in _LOOKUPS if name in paths and files.texts[name] != loaded.files.texts[name]):
         added, removed = _lookup_commands(paths[name], loaded.files.texts[name], files.texts[name])
@@ -123,6 +127,12 @@ def _change(loaded: Loaded, files: Files, paths: Mapping[str, str]) -> Change:
 
 def _renamed(text: str, names: Mapping[str, str]) -> str:
     return _BACKEND.sub(lambda match: names.get(match[0], match[0]), text) if names else text
+
+
+def _merged(*maps: str) -> str:
+    """The entries of several maps. For a key that they share, the last one counts."""
+    entries = {line.partition(" ")[0]: line for text in maps for line in text.splitlines(keepends=True)}
+    return "".join(sorted(entries.values()))
 
 
 def _fixed_texts(files: Files) -> dict[str, str]:

@@ -99,10 +99,10 @@ class Proxy:
         data = {ENTRY: msgspec.json.encode(table).decode()}
         self.client.put(resources.CONFIG_MAPS, {"metadata": TABLE._asdict(), "data": data})
 
-    def certificate(self, namespace: str, name: str, *hosts: str, use_rsa: bool = False) -> None:
-        """A Secret whose certificate has the namespace as its common name."""
+    def certificate(self, namespace: str, name: str, *hosts: str, use_rsa: bool = False, common_name: str = "") -> None:
+        """A Secret whose certificate has the namespace as its common name, unless it is given another."""
         key = rsa.generate_private_key(65537, 2048) if use_rsa else ec.generate_private_key(ec.SECP256R1())
-        subject, now = x509.Name.from_rfc4514_string(f"CN={namespace}"), pki.utc_now()
+        subject, now = x509.Name.from_rfc4514_string(f"CN={common_name or namespace}"), pki.utc_now()
         builder = x509.CertificateBuilder(subject, subject, key.public_key(), 1, now, now + timedelta(days=1))
         names = x509.SubjectAlternativeName([x509.DNSName(host) for host in hosts])
         pems = {

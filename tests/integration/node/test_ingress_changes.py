@@ -185,6 +185,19 @@ async def test_a_request_that_has_chosen_a_backend_before_a_change_still_meets_t
         assert (await scene.uris("shop.test/x", "shop.test/%61dmin"), proxy.workers()) == (["/x", 400], worker)
 
 
+async def test_the_first_of_two_certificates_for_a_host_is_shown_after_they_swap_places(scene: Scene) -> None:
+    proxy = scene.proxy
+    for name in ("first", "second"):
+        proxy.certificate("b", name, "two.test", common_name=name)
+    scene.ingress("b/two", "two.test/", tls=tls("first", "two.test") + tls("second", "two.test"), **ALSO_PLAIN)
+    async with proxy.agent():
+        await only_worker(proxy)
+        assert await proxy.shown("two.test") == "first"
+        scene.ingress("b/two", "two.test/", tls=tls("second", "two.test") + tls("first", "two.test"), **ALSO_PLAIN)
+        await only_worker(proxy)
+        assert await proxy.shown("two.test") == "second"
+
+
 async def test_a_path_is_never_taken_for_a_command(scene: Scene) -> None:
     proxy = scene.proxy
     async with proxy.agent():

@@ -8,7 +8,6 @@ Any other difference needs a reload.
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
@@ -152,10 +151,13 @@ def _certificate_commands(loaded: Loaded, files: Files, path: str) -> tuple[list
     """The commands that add and that remove certificates, and the new values of `lines` and `last_line`."""
     wanted, folder = files.texts[CERTIFICATES].splitlines(), path.rpartition("/")[0]
     new = [line for line in wanted if line not in loaded.lines]
-    # Among several certificates for one host, the order of the lines decides, and a command can only append a line.
-    uses = Counter(host for line in wanted for host in line.split()[1:]) if new else Counter[str]()
-    _require(all(uses[host] == 1 for line in new for host in line.split()[1:]))
     numbers = {**loaded.lines, **{line: number for number, line in enumerate(new, loaded.last_line + 1)}}
+    # Among several certificates for one host, the order of the lines decides, and a command can only append a line.
+    last_of: dict[str, int] = {}
+    for line in wanted:
+        for host in line.split()[1:]:
+            _require(last_of.get(host, 0) <= numbers[line])
+            last_of[host] = numbers[line]
     additions = [
         command
         for name in sorted(files.certificates.keys() - loaded.files.certificates.keys())

@@ -215,7 +215,10 @@ async def test_a_reload_by_somebody_else_costs_only_another_reload(scene: Scene)
         await answered(scene, "first.test/", "b")
         worker = await only_worker(proxy)
         os.kill(int((proxy.folder / "haproxy.pid").read_text()), signal.SIGUSR2)
-        await eventually_async(lambda: set(proxy.workers()) - set(worker), "there is a new worker")
+        # The pid file is missing or empty for a moment of the reload.
+        await eventually_async(
+            lambda: set(proxy.workers()) - set(worker), "there is a new worker", retry_on=(OSError, ValueError)
+        )
         scene.ingress("b/second", "second.test/", **ALSO_PLAIN)
         await answered(scene, "second.test/", "b")
         assert await answer(scene, "first.test/") == "b"

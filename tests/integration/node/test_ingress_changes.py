@@ -15,6 +15,7 @@ from kybern.api import resources
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.types.ingresses import RESERVED_HOSTS
 from kybern.config.models import Cluster
+from node.network.linux.commands import RoutingError
 from node.proxy.ingress.haproxy import process
 from node.proxy.ingress.server import IngressServer
 from tests.integration.node.ingress_proxy import Proxy, until
@@ -119,8 +120,18 @@ async def test_a_rare_kind_of_site_needs_no_reload_either(scene: Scene) -> None:
         assert proxy.workers() == worker
 
 
-async def test_a_backend_that_is_used_again_keeps_to_network_policies(scene: Scene) -> None:
-    proxy, address = scene.proxy, "127.1.0.5"
+@pytest.mark.parametrize("refuses", [False, True])
+async def test_a_backend_that_is_used_again_keeps_to_network_policies(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, *, refuses: bool
+) -> None:
+    proxy, address, command, answers = scene.proxy, "127.1.0.5", process.Haproxy.command, []
+
+    async def observed(haproxy: process.Haproxy, commands: list[str]) -> None:
+        if refuses and any(line.endswith("state maint") for line in commands):
+            raise RoutingError("the server stays")
+        await command(haproxy, commands)
+        answers.append(await answer(scene, "site.test/"))
+
     proxy.live.set(Cluster(pod_cidr="127.1.0.0/16"))
     proxy.client.put(resources.NETWORK_POLICIES, {"metadata": {"namespace": "vault", "name": "closed"}, "spec": {}})
     proxy.client.put(resources.PODS, {"metadata": {"namespace": "c", "name": "own"}, "status": {"podIP": address}})
@@ -138,9 +149,11 @@ async def test_a_backend_that_is_used_again_keeps_to_network_policies(scene: Sce
         heir = {"metadata": {"namespace": "vault", "name": "heir"}, "status": {"podIP": address}}
         proxy.client.put(resources.PODS, heir)
         await proxy.settle(reload=False)
+        monkeypatch.setattr(process.Haproxy, "command", observed)
         scene.ingress("c/site", "site.test/", **ALSO_PLAIN)
         await proxy.settle(reload=False)
-        assert (await answer(scene, "site.test/"), proxy.workers()) == (503, worker)
+        assert (await answer(scene, "site.test/"), proxy.workers() != worker) == (503, refuses)
+        assert "pod" not in answers
 
 
 async def test_a_backend_that_is_used_no_more_does_not_keep_a_terminating_pod_waiting(scene: Scene) -> None:
@@ -189,10 +202,11 @@ async def test_the_first_of_two_certificates_for_a_host_is_shown_after_they_swap
     proxy = scene.proxy
     for name in ("first", "second"):
         proxy.certificate("b", name, "two.test", common_name=name)
-    scene.ingress("b/two", "two.test/", tls=tls("first", "two.test") + tls("second", "two.test"), **ALSO_PLAIN)
+    scene.ingress("b/two", "two.test/", tls=tls("first", "two.test"), **ALSO_PLAIN)
     async with proxy.agent():
-        await only_worker(proxy)
-        assert await proxy.shown("two.test") == "first"
+        worker = await only_worker(proxy)
+        scene.ingress("b/two", "two.test/", tls=tls("first", "two.test") + tls("second", "two.test"), **ALSO_PLAIN)
+        assert (await only_worker(proxy), await proxy.shown("two.test")) == (worker, "first")
         scene.ingress("b/two", "two.test/", tls=tls("second", "two.test") + tls("first", "two.test"), **ALSO_PLAIN)
         await only_worker(proxy)
         assert await proxy.shown("two.test") == "second"

@@ -79,7 +79,8 @@ def forbidden_sysctl(pod: Pod, allow_list: Sequence[str]) -> str:
         namespace = sysctls.namespace_of(name)
         # Docker sets whatever the kernel confines. Pod Security still refuses these wherever it refuses privileges.
         if not (namespace and like_docker.is_requested(pod)) and not sysctls.is_allowed(name, allow_list):
-            return f'forbidden sysctl: "{name}" not allowlisted; see allowed_unsafe_sysctls in node.yaml'
+            advice = "see allowed_unsafe_sysctls in the cluster file or node.yaml"
+            return f'forbidden sysctl: "{name}" not allowlisted; {advice}'
         if shared.get(namespace, True):
             return f'forbidden sysctl: "{name}" not allowed with host {namespace} enabled'
     return ""

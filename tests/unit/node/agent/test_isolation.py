@@ -57,6 +57,8 @@ def test_unsafe_sysctls_need_the_allow_list(tmp_path: Path, name: str, spec: Any
         node.client.put(resources.PODS, document)
         await node.until(lambda: node.status("p").get("phase") in ("Running", "Failed"))
         assert node.status("p").get("reason") == (None if admitted else "SysctlForbidden")
+        if not (admitted or spec):
+            assert node.status("p")["message"].endswith("see allowed_unsafe_sysctls in the cluster file or node.yaml")
 
     scenario(tmp_path, steps, allowed_unsafe_sysctls=["net.core.*", "kernel.msgmax"])
 

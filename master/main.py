@@ -15,7 +15,7 @@ from typing import Any
 
 from kybern import daemon, pki, presence
 from kybern.api import resources
-from kybern.bootstrap import encryption_key, saved_files
+from kybern.bootstrap import bundles, encryption_key
 from kybern.client.grpc import GrpcClient
 from kybern.client.interface import Client
 from kybern.client.settings import SettingsFollower, restart_on_change
@@ -86,7 +86,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--config", type=Path, default=Path("/etc/kybern/master.yaml"), help="default: %(default)s")
     options = parser.parse_args(arguments)
     # The folder comes last, so that a plugin's file cannot hide a library.
-    sys.path.append(str(options.config.absolute().parent / saved_files.PLUGINS))
+    sys.path.append(str(options.config.absolute().parent / bundles.PLUGINS))
     try:
         config = load(options.config, MasterConfig)
         check(config)

@@ -24,6 +24,10 @@ from kybern.struct import Frozen
 
 CLUSTER_FILE = "cluster.yaml"
 CA_FILE = "pki/ca.crt"
+# The folder beside master.yaml in which a master finds the administrator's scheduler plugins.
+PLUGINS = "plugins"
+# The entry of a master's bundle with the section `scheduler` of its issuer's master.yaml.
+SCHEDULER = "scheduler.yaml"
 _MANIFEST = "bundle.json"
 _Config = TypeVar("_Config")
 # Far more than any real bundle needs.
@@ -156,14 +160,26 @@ def unpack(path: Path) -> tuple[Manifest, Files]:
         raise UserError(
             f"{path} is not a bundle of this version of Kybern", "`kybern certs` on the first master makes bundles"
         ) from error
-    if unexpected := [n for n in files if not _is_pki(n)]:
+    if unexpected := [n for n in files if not (is_pki(n) or (manifest.kind == "master" and _is_of_scheduler(n)))]:
         raise UserError(f"{path} holds {unexpected[0]!r}, which no bundle has; nothing was written")
     if CA_FILE not in files:
         raise UserError(f"{path} has no {CA_FILE}", "`kybern certs` on a master makes bundles")
     return manifest, files
 
 
-def _is_pki(name: str) -> bool:
+def plugins_in(folder: Path) -> dict[str, Path]:
+    """The Python files of the scheduler plugins in a configuration folder, by their names in a bundle or a backup."""
+    return {str(path.relative_to(folder)): path for path in (folder / PLUGINS).rglob("*.py") if presence.is_file(path)}
+
+
+def _is_of_scheduler(name: str) -> bool:
+    return name == SCHEDULER or (
+        name.startswith(f"{PLUGINS}/") and name.endswith(".py") and ".." not in name.split("/")
+    )
+
+
+def is_pki(name: str) -> bool:
+    """Whether an entry of a bundle is a certificate or a key."""
     folder, _, file = name.partition("/")
     return folder == "pki" and file.endswith((".crt", ".key")) and "/" not in file and not file.startswith(".")
 

@@ -49,7 +49,8 @@ from kybern.bootstrap.cluster_file import (
 from kybern.bootstrap.host_files import Plan
 from kybern.config import agent_files
 from kybern.config.addresses import split
-from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
+from kybern.config.loading import parse
+from kybern.config.models import MasterConfig, NodeConfig, SchedulerConfig, StoreConfig
 from kybern.config.validation import MAX_NODE_NAME_LENGTH
 from kybern.errors import UserError
 from kybern.struct import replace
@@ -145,7 +146,22 @@ def master_bundle(
     if with_ca_keys:
         content |= cas.files()
     manifest = Manifest("master", name, file.members[name], file)
-    return bundles.pack(manifest, content)
+    return bundles.pack(manifest, content | _scheduler_files(folder))
+
+
+def _scheduler_files(folder: Path) -> Files:
+    """This master's scheduler settings and plugins, unless it has the default ones.
+
+    Any master may come to lead, so one that joined without them would place pods by other rules.
+    """
+    master = load_config(folder / "master.yaml", MasterConfig)
+    if master is None or master.scheduler == SchedulerConfig():
+        return {}
+    try:
+        plugins = {name: path.read_bytes() for name, path in bundles.plugins_in(folder).items()}
+    except OSError as error:
+        raise UserError(f"cannot read {error.filename}: {error.strerror}") from error
+    return plugins | {bundles.SCHEDULER: bundles.encode_config(master.scheduler)}
 
 
 def record_members(folder: Path, masters: Mapping[str, str]) -> ClusterFile:
@@ -322,11 +338,12 @@ def _become_master(
     store, master = store_config(file, name, layout), master_config(file, name, layout)
     if ENCRYPTION_FILE in files:
         master = replace(master, encryption=folder / ENCRYPTION_FILE)
+    certificates = {name: data for name, data in files.items() if bundles.is_pki(name)}
     if force is None:
-        bundles.refuse_existing(folder, [*files, CLUSTER_FILE, "store.yaml", "master.yaml", KUBECONFIG_FILE])
+        bundles.refuse_existing(folder, [*certificates, CLUSTER_FILE, "store.yaml", "master.yaml", KUBECONFIG_FILE])
     own_store = host_files.existing_config(folder / "store.yaml", StoreConfig)
     own_master = host_files.existing_config(folder / "master.yaml", MasterConfig)
-    plan = Plan(dict(files))
+    plan = Plan(certificates)
     if (ca := ca_in(files)) is not None:
         previous = read_kubeconfig(folder) if before is not None else b""
         plan.files |= admin_files(file, ca, now, CERTIFICATE_LIFETIME, name, previous)
@@ -338,6 +355,7 @@ def _become_master(
             kept = replace(kept, data_dir=store.data_dir)
         store = kept
     master = rejoin.master(own_master, master, before) if own_master is not None else master
+    master = _with_scheduler(plan, master, files, folder)
     plan.configs |= {"store.yaml": store, "master.yaml": master, CLUSTER_FILE: file}
     # The record of an earlier replacement would overrule the new keys.
     if not _has_content(folder / "pki/ca.key", files.get("pki/ca.key", b"")):
@@ -345,6 +363,21 @@ def _become_master(
     if before is None and force is not None:
         plan.obsolete += [folder / other for other in _OPTIONAL_MASTER_FILES if other not in plan.files]
     _apply(folder, plan, force)
+
+
+def _with_scheduler(plan: Plan, master: MasterConfig, files: Files, folder: Path) -> MasterConfig:
+    """Give a master the scheduler settings of its bundle and plan their plugins, unless it has others of its own."""
+    if bundles.SCHEDULER not in files:
+        return master
+    try:
+        scheduler = parse(files[bundles.SCHEDULER], SchedulerConfig, folder)
+    except ValueError as error:
+        raise UserError(f"the bundle's scheduler settings cannot be used: {error}; nothing was written") from error
+    # An interrupted join may have written the settings without their plugins.
+    if master.scheduler not in (SchedulerConfig(), scheduler):
+        return master
+    plan.files |= {name: data for name, data in files.items() if name.startswith(f"{bundles.PLUGINS}/")}
+    return replace(master, scheduler=scheduler)
 
 
 def _move_node_along(
@@ -422,8 +455,8 @@ def renew_from(folder: Path, bundle: Path, *, with_ca_keys: bool = True) -> list
     if config is None or config.name != manifest.name:
         actual = f"the {manifest.kind} {config.name}" if config is not None else f"no {manifest.kind}"
         raise UserError(f"{bundle} was issued for the {manifest.kind} {manifest.name}; this host is {actual}")
-    if not with_ca_keys:
-        files = {name: data for name, data in files.items() if name not in ("pki/ca.key", "pki/store-ca.key")}
+    unwanted = () if with_ca_keys else ("pki/ca.key", "pki/store-ca.key")
+    files = {name: data for name, data in files.items() if bundles.is_pki(name) and name not in unwanted}
     return _replace_certificates(folder, files)
 
 

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from kybern import pki, presence
 from kybern.bootstrap import bundles, ca_replacement, rejoin
-from kybern.bootstrap.bundles import CA_FILE, CLUSTER_FILE
+from kybern.bootstrap.bundles import CA_FILE, CLUSTER_FILE, PLUGINS
 from kybern.bootstrap.certificates import ENCRYPTION_FILE, ClusterCAs, Files, admin_files, ca_in, master_files
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, master_config, store_config
 from kybern.bootstrap.membership import CERTIFICATE_LIFETIME
@@ -24,8 +24,6 @@ from kybern.struct import replace
 
 _Config = TypeVar("_Config")
 
-# The folder beside master.yaml in which a master finds the administrator's scheduler plugins.
-PLUGINS = "plugins"
 _CA_KEY = "pki/ca.key"
 _TOKEN_KEY = "pki/service-account.key"  # noqa: S105 - a file name
 _AUTHENTICATION = "authentication.yaml"
@@ -56,7 +54,7 @@ def collect(config: MasterConfig) -> Files:
             if presence.exists(folder / name)
         },
         # A master does not start without the plugins that its configuration names.
-        **{str(path.relative_to(folder)): path for path in (folder / PLUGINS).rglob("*.py") if presence.is_file(path)},
+        **bundles.plugins_in(folder),
     }
     try:
         files = {name: path.read_bytes() for name, path in paths.items() if path is not None}

@@ -12,10 +12,13 @@ import pytest
 import yaml
 
 from cli.main import run
+from kybern.bootstrap import bundles, membership
 from kybern.client.encrypted import MasterKeyring
-from kybern.config.loading import load
-from kybern.config.models import DockerRuntime, MasterConfig, NodeConfig, StoreConfig
+from kybern.config.loading import dump, load
+from kybern.config.models import DockerRuntime, MasterConfig, NodeConfig, SchedulerConfig, SchedulerProfile, StoreConfig
+from kybern.errors import UserError
 from kybern.pki import check_files, identity_of_pem, load_certificates, utc_now
+from kybern.struct import replace
 from tests.unit.kybern.bootstrap.commands import changed, contents, init
 
 
@@ -109,6 +112,42 @@ def test_encryption_keys_come_with_a_master_bundle(first: Path, tmp_path: Path) 
     assert configured == second / "pki" / "encryption.key"
     assert configured.read_bytes() == (first / "pki" / "encryption.key").read_bytes()
     assert stat.S_IMODE(configured.stat().st_mode) == 0o600
+
+
+def enable_plugin(folder: Path, source: str) -> SchedulerConfig:
+    scheduler = SchedulerConfig([SchedulerProfile(enabled=[f"rules.licences:{source}"])])
+    config = replace(load(folder / "master.yaml", MasterConfig), scheduler=scheduler)
+    (folder / "master.yaml").write_text(dump(config))
+    (folder / "plugins/rules").mkdir(parents=True, exist_ok=True)
+    (folder / "plugins/rules/licences.py").write_text(source)
+    return scheduler
+
+
+def test_a_master_joins_with_the_scheduler_and_its_plugins_and_then_keeps_its_own(first: Path, tmp_path: Path) -> None:
+    scheduler, bundle, second = enable_plugin(first, "First"), tmp_path / "m2.tar", tmp_path / "m2"
+    # A reset leaves such a file behind, and it must not stand in the way.
+    (plugin := second / "plugins/rules/licences.py").parent.mkdir(parents=True)
+    plugin.write_text("Earlier")
+    assert run(["certs", "master", "m2", "--out", str(bundle), "--dir", str(first)]) == 0
+    join = ["join", "master", "--bundle", str(bundle), "--dir", str(second)]
+    assert run(join) == 0
+    assert (load(second / "master.yaml", MasterConfig).scheduler, plugin.read_text()) == (scheduler, "First")
+    own = enable_plugin(second, "Second")
+    for command in ([*join, "--force"], ["certs", "renew", "--bundle", str(bundle), "--dir", str(second)]):
+        assert run(command) == 0
+        assert (load(second / "master.yaml", MasterConfig).scheduler, plugin.read_text()) == (own, "Second")
+        assert not (second / "scheduler.yaml").exists()
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"), [("master", "plugins/../evil.py"), ("master", "plugins/run.sh"), ("node", "plugins/rule.py")]
+)
+def test_only_a_masters_bundle_has_plugins_and_only_in_their_folder(first: Path, kind: str, name: str) -> None:
+    (bundle := first / "bundle.tar").write_bytes(membership.master_bundle(first, "m2", utc_now()))
+    manifest, files = bundles.unpack(bundle)
+    bundle.write_bytes(bundles.pack(replace(manifest, kind=kind), files | {name: b""}))
+    with pytest.raises(UserError, match="which no bundle has"):
+        bundles.unpack(bundle)
 
 
 def test_a_node_joins_with_its_bundle(first: Path, tmp_path: Path) -> None:

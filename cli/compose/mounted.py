@@ -211,6 +211,8 @@ class Mounted:
     of_neighbours: Mapping[str, str] = field(default_factory=dict)
     # The workload manifests of the last deploy, which are known even after `down`.
     last_workloads: Sequence[Mapping[str, Any]] = ()
+    # The claims that have never had a volume, and can therefore be replaced by smaller ones.
+    unbound: frozenset[str] = frozenset()
 
     @property
     def copied(self) -> dict[str, str]:

@@ -28,6 +28,7 @@ from cli.compose.cluster.objects import (
     name_of,
 )
 from cli.compose.cluster.revisions import Stamp
+from cli.compose.cluster.unbound_claims import is_unbound
 from cli.compose.convert.service.config_objects import content_object
 from cli.compose.mounted import DOCKER_HOSTNAME, RULES, Mounted, Record, locations_of
 from cli.compose.ownership import RECORD, ROLE, Document, role_of
@@ -104,6 +105,11 @@ class State:
         return [name for name, claim in self.claims.items() if PROVISIONAL in claim["metadata"].get("annotations", ())]
 
     @property
+    def unbound(self) -> frozenset[str]:
+        """The claims that have never had a volume and await no data, so that a deploy may replace them."""
+        return frozenset(name for name, claim in self.claims.items() if is_unbound(claim))
+
+    @property
     def filled(self) -> set[str]:
         """The namespace's claims, except for those that still wait for their first import.
 
@@ -137,7 +143,7 @@ class State:
         record = msgspec.structs.replace(record, hostnames=self._last_hostnames() | record.hostnames)
         return Mounted(
             sizes, services, record, is_unrecorded, unfilled, filled,
-            of_neighbours=self.of_neighbours, last_workloads=self.last_workloads,
+            of_neighbours=self.of_neighbours, last_workloads=self.last_workloads, unbound=self.unbound,
         )  # fmt: skip
 
     @cached_property

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Literal
 
-from cli.compose.cluster import saved_records
+from cli.compose.cluster import saved_records, unbound_claims
 from cli.compose.cluster.foreign_content import foreign_content
 from cli.compose.cluster.objects import RESOURCES, WORKLOADS, ObjectName, ProjectClient, format_name, name_of
 from cli.compose.execute.base import Context, Effect, Operation
@@ -119,6 +119,22 @@ class Delete(Operation):
         await context.client.delete(self.name, Propagation.FOREGROUND if self.after_pods else Propagation.BACKGROUND)
         if not self.is_silent:
             context.output.line(self.summary())
+
+
+@dataclass(frozen=True)
+class DeleteUnbound(Operation):
+    """Begins to delete a claim without data.
+
+    That is checked again when the operation runs, because the claim may have got a volume after the plan was made.
+    """
+
+    name: ObjectName
+
+    def describe(self) -> str:
+        return f"{format_name(self.name)} would be removed, unless it gets a volume first"
+
+    async def run(self, context: Context) -> None:
+        await unbound_claims.delete(context.client, self.name)
 
 
 @dataclass(frozen=True)

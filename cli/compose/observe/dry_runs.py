@@ -17,7 +17,7 @@ from enum import StrEnum
 
 import msgspec
 
-from cli.compose.cluster import rollout
+from cli.compose.cluster import rollout, unbound_claims
 from cli.compose.cluster.objects import (
     CLAIM,
     CRON_JOB,
@@ -44,7 +44,7 @@ from kybern.claims.users import has_ended
 from kybern.client.objects import path
 from kybern.formatting import argument, claim_argument
 
-_IMMUTABLE = re.compile("immutable|updates to statefulset spec|may not change once set")
+_IMMUTABLE = re.compile("immutable|updates to statefulset spec|may not change once set|only a bound claim")
 # Matches the refusals that may go away once this deploy has removed or changed another object.
 _IN_USE = re.compile("already allocated|exceeded quota")
 _NO_EXPANSION = "must support resize"
@@ -211,8 +211,10 @@ async def dry_run_object(
         if present is not None and not force and _is_only_stopped(present, error):
             step = await dry_run_object(client, document, present, force=True)
             return step if isinstance(step, str) else replace(step, starts=True)
-        if present is None or not _needs_replacing(document["kind"], error):
+        if present is None or not _needs_replacing(present, error):
             raise
+        if document["kind"] == CLAIM and (reason := await unbound_claims.why_needed(client, present)):
+            return f"it cannot be changed in place, and cannot be replaced: {reason}"
         return Step(Action.REPLACE, [f"{cause.field} cannot be changed in place" for cause in error.causes])
     if present is None:
         return Step(Action.CREATE)
@@ -242,13 +244,13 @@ def _is_only_stopped(present: Document, error: StatusError) -> bool:
 
 
 def _other_class(document: Document, present: Document, namespace: str) -> str:
-    """Return the problem and its remedy if the file names another storage class than a claim has; otherwise ""."""
+    """Return the problem and its remedy if the file names another storage class than a claim keeps; otherwise ""."""
     new, old = (each["spec"].get("storageClassName") for each in (document, present))
-    if not new or old in (None, new):
+    if not new or old in (None, new) or unbound_claims.is_unbound(present):
         return ""
     name, text = name_of(document)[1], f"it has the class {old or 'of no name'}, and the file names {new}"
     if not present["spec"].get("volumeName"):
-        return f"{text}. It has no data yet, so give the volume another name in the file"
+        return f"{text}. It cannot be replaced while it awaits data; see `kybern why pvc/{name} -n {namespace}`"
     return (
         f"{text}. Move its data first: `kybern volume move {claim_argument(namespace, name)} --class {argument(new)}`"
     )
@@ -289,11 +291,9 @@ async def _pod_security(client: ProjectClient, workload: Document) -> str:
 
 
 async def _unknown_classes(client: ProjectClient, converted: ConvertedProject, state: State) -> list[Note]:
-    """Return a blocker for each storage class that a new claim names and the cluster lacks.
-
-    A claim's class is immutable, so a later deploy could not correct it.
-    """
-    new = (each for each in converted.shared if each["kind"] == CLAIM and each["metadata"]["name"] not in state.claims)
+    """Return a blocker for each storage class that a new or unbound claim names and the cluster lacks."""
+    settled = state.claims.keys() - state.unbound
+    new = (each for each in converted.shared if each["kind"] == CLAIM and each["metadata"]["name"] not in settled)
     if not (asked := {claim["spec"].get("storageClassName") for claim in new} - {None}):
         return []
     try:
@@ -306,12 +306,14 @@ async def _unknown_classes(client: ProjectClient, converted: ConvertedProject, s
     return [Note("", "volumes", f"there is no storage class {name}", Weight.BLOCKS) for name in sorted(asked - known)]
 
 
-def _needs_replacing(kind: str, error: StatusError) -> bool:
+def _needs_replacing(present: Document, error: StatusError) -> bool:
     """Return whether the API has refused a manifest only because the existing object cannot be changed that way.
 
     If the manifest has any other fault, the old object must not be deleted, because the new one could not be created.
     """
-    if kind not in (*WORKLOADS, "Service") or error.reason != Reason.INVALID or not error.causes:
+    kind = present["kind"]
+    is_replaceable = unbound_claims.is_unbound(present) if kind == CLAIM else kind in (*WORKLOADS, "Service")
+    if not is_replaceable or error.reason != Reason.INVALID or not error.causes:
         return False
     # The defaults of a rolling update stay when the strategy becomes Recreate.
     return all(_IMMUTABLE.search(c.message) or c.field == "spec.strategy.rollingUpdate" for c in error.causes)

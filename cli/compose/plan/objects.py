@@ -26,7 +26,7 @@ from cli.compose.cluster.rollout import pending
 from cli.compose.cluster.state import State
 from cli.compose.convert.converted import COMPLETED, HEALTHY, STARTED
 from cli.compose.execute.base import Operation, Tell
-from cli.compose.execute.objects import Apply, AwaitGone, CopyPolicy, Delete, Mark
+from cli.compose.execute.objects import Apply, AwaitGone, CopyPolicy, Delete, DeleteUnbound, Mark
 from cli.compose.execute.pods import AwaitHealthy, AwaitStarted, ReleaseStuckPods, Start
 from cli.compose.execute.ports import AwaitProxies
 from cli.compose.execute.restarts import RestartDependent
@@ -267,7 +267,10 @@ def _apply(document: Document, goal: Goal, demands: Demands, peers: str = "") ->
             yield Tell("", Detail(line) if is_detail else Unchanged(line))
         return
     cause = _CAUSES[step.action]
-    if step.action in (Action.REPLACE, Action.RUN_AGAIN):
+    if step.action is Action.REPLACE and kind == CLAIM:
+        yield DeleteUnbound(cause, name)
+        yield AwaitGone("its successor has the same name", name)
+    elif step.action in (Action.REPLACE, Action.RUN_AGAIN):
         yield from lifecycle.delete_and_wait(cause, name)
     # A claim is always applied with force. An import may have created it, and its fields then have another manager.
     force = goal.options.force or kind == CLAIM or step.starts or name in demands.stopped

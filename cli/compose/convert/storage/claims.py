@@ -64,9 +64,11 @@ def _size(fields: Fields) -> int | None:
 
 
 def keep_sizes(building: ProjectBuilder, storage: Storage) -> None:
-    """Let existing claims keep their sizes, unless the user asks for more."""
+    """Let existing claims keep their sizes, unless the user asks for more, or sizes one that has no volume yet."""
     for name, present in building.settings.mounted.claims.items():
         if (document := building.objects.get(("PersistentVolumeClaim", name))) is None:
+            continue
+        if name in storage.sized and name in building.settings.mounted.unbound:
             continue
         requests = document["spec"]["resources"]["requests"]
         growth = volume_binding.size(requests) - volume_binding.size({"storage": present})

@@ -144,6 +144,8 @@ class Replication(Record, frozen=True):
     # When the copies were last compared, and the bytes that differed.
     verified: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
     differed: int = 0
+    # The peer that the controller wants to replace although it works. The primary then goes on without it.
+    leaving: str = ""
     # The nodes that are to give up their copies.
     retired: tuple[str, ...] = ()
     # If set, no copy's files are removed or replaced, because the volume is retained or they may be the best data that

@@ -209,7 +209,8 @@ def _terms(record: replication.Replication, node: str) -> object:
     # One that is retired has no say in which copy counts.
     said = [(name, record.copies.get(name), record.faults.get(name)) for name in holders]
     state = (record.standing, record.waiting, record.move, record.blank, record.grown, record.verified, record.differed)
-    roles = set(holders) if node in holders else (said, record.catching_up, record.generations, record.failed, *state)
+    of_peer = (record.catching_up, record.generations, record.leaving)
+    roles = set(holders) if node in holders else (said, record.failed, *of_peer, *state)
     return fixed, record.vacated, record.hindrance, roles, set(record.retired) - {node}
 
 

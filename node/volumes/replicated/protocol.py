@@ -245,14 +245,20 @@ def _record_doubt(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
     return replace(record, failed=True, generations=()) if has_failed and not is_recorded else None
 
 
-def _record_peer(record: Replication, copy: Copy, _: Facts) -> _Outcome:
+def _lets_peer_go(record: Replication, copy: Copy, facts: Facts) -> bool:
+    """Whether a primary stays away from a peer that is to be replaced. To both kernels that is a lost connection."""
+    can_go_on = copy.primary and copy.disk is Disk.UP_TO_DATE and not facts.unconfirmed
+    return bool(record.leaving) and record.leaving == record.peer and can_go_on
+
+
+def _record_peer(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
     """The primary's rule that records whether a connected peer is current or syncing, or disconnects from it."""
     if copy.link is not Link.STANDALONE and (record.waiting or record.standing is Standing.STALE):
         # What this kernel knows of the peer may be from before it started over.
         return Action.DISCONNECT
     if copy.link is not Link.CONNECTED or copy.disk is Disk.NONE:
         return None
-    if must_freeze(copy):
+    if must_freeze(copy) or _lets_peer_go(record, copy, facts):
         return Action.DISCONNECT
     standing = Standing.CURRENT if copy.peer_disk is Disk.UP_TO_DATE else Standing.SYNCING
     return record.settled(standing) if standing is not record.standing else None
@@ -298,9 +304,9 @@ def _go_on_alone(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
     return Action.PROMOTE_ALONE if not copy.primary and copy.disk >= Disk.OUTDATED else None
 
 
-def _accept(record: Replication, copy: Copy, _: Facts) -> _Outcome:
+def _accept(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
     """The primary's rule that accepts a waiting peer, once DRBD's comparison cannot contradict the record."""
-    if not record.waiting:
+    if not record.waiting or _lets_peer_go(record, copy, facts):
         return None
     has_data = copy.disk >= Disk.OUTDATED
     if record.standing is Standing.STALE:

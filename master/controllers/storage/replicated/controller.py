@@ -72,6 +72,8 @@ class ReplicatedVolumeController(Controller):
         self._unusable_peers: dict[Key, tuple[str, float]] = {}
         # For each volume, the peers that were replaced since both copies were last in sync, oldest first.
         self._tried: dict[Key, list[str]] = {}
+        # For each volume, the nodes that have failed to hold a copy since it last had a peer that suits its pods.
+        self._failed: dict[Key, set[str]] = {}
         self._reported_faults: dict[Key, dict[str, Fault]] = {}
 
     def _volume_of(self, claim: Item | None) -> Item | None:
@@ -109,7 +111,7 @@ class ReplicatedVolumeController(Controller):
         volume = self._volumes.get(key)
         stored = replication.record_of(volume.metadata.annotations) if volume is not None else None
         if volume is None or stored is None:
-            for table in (self._unusable_peers, self._tried, self._reported_faults):
+            for table in (self._unusable_peers, self._tried, self._failed, self._reported_faults):
                 table.pop(key, None)
             return None
         owner = volume.spec.get("claimRef") or {}
@@ -172,6 +174,39 @@ class ReplicatedVolumeController(Controller):
             return record.blank and (not peer.ready or record.is_broken(record.peer))
         return not peer.ready or planning.has_failed(record, record.peer)
 
+    def _better_peers(self, key: Key, record: Replication, pods: Sequence[Pod]) -> list[Node]:
+        """Return the nodes to which the pods could fail over, if they cannot run on the peer although that works.
+
+        The list is empty unless a new copy is worth the time with only one. It is not if writes would stop meanwhile,
+        or if the pods would not fail over anyway.
+        """
+        peer = self._node(record.peer)
+        if peer is None or not (record.whole or record.leaving == record.peer) or not self._has_sound_primary(record):
+            return []
+        if all(planning.suits(pod, peer) for pod in pods) or record.policy.min_copies > 1:
+            return []
+        claims = (claim for pod in pods for claim, replicated in self._volumes_of(pod) if replicated is None)
+        if not all(planning.may_fail_over(record, pod) for pod in pods) or not all(map(self._is_shared, claims)):
+            return []
+        return [
+            node
+            for node in self._nodes.all()
+            if node.name not in self._failed.get(key, ()) and all(planning.suits(pod, node) for pod in pods)
+        ]
+
+    def _choose_peer(self, key: Key, record: Replication, pods: Sequence[Pod], among: Iterable[Node]) -> str:
+        """Return the best of these nodes for a new second copy, or an empty string if none can hold one."""
+        kind, load = self._classes.get(Key("", record.storage_class)), Counter[str]()
+        for other in self._records():
+            load.update(dict.fromkeys(other.nodes, other.size))
+        nodes = {node.name: node for node in self._nodes.all()}
+        candidates = (node for node in among if kind is None or allows(kind, node))
+        claims = {claim for pod in pods for claim in claims_of(pod)}
+        others = (volume for volume in self._volumes.indexed(_REPLICATED, "") if self._claim_for(volume) in claims)
+        siblings = filter(None, map(replication.of_volume, others))
+        tried = [name for name in self._tried.get(key, ()) if name != record.peer]
+        return planning.choose_peer(record, nodes, candidates, pods, siblings, load, tried)
+
     def _with_peer(self, key: Key, record: Replication, pods: Sequence[Pod]) -> tuple[Replication, float | None]:
         """Assign a DRBD minor number and a new peer to the record, where needed.
 
@@ -182,8 +217,13 @@ class ReplicatedVolumeController(Controller):
         peer, now = self._node(record.peer), self.clock.monotonic()
         if record.whole:
             self._tried.pop(key, None)
+            if peer is not None and pods and all(planning.suits(pod, peer) for pod in pods):
+                self._failed.pop(key, None)
+        better = self._better_peers(key, record, pods)
+        successor = self._choose_peer(key, record, pods, better) if better else ""
+        record = replace(record, leaving="")
         if peer is not None:
-            if not self._is_peer_unusable(record, peer):
+            if not (successor or self._is_peer_unusable(record, peer)):
                 self._unusable_peers.pop(key, None)
                 return record, None
             if self._unusable_peers.get(key, ("", 0.0))[0] != record.peer:
@@ -193,19 +233,13 @@ class ReplicatedVolumeController(Controller):
                 return record, wait
         # Unless it is stale, the old copy may have the only record of a write.
         if not (record.blank or (record.standing is Standing.STALE and self._has_sound_primary(record))):
+            return replace(record, leaving=record.peer if successor else ""), None
+        if not (chosen := successor or self._choose_peer(key, record, pods, self._nodes.all())):
             return record, None
-        kind, load = self._classes.get(Key("", record.storage_class)), Counter[str]()
-        for other in self._records():
-            load.update(dict.fromkeys(other.nodes, other.size))
-        nodes = {node.name: node for node in self._nodes.all()}
-        candidates = (node for node in nodes.values() if kind is None or allows(kind, node))
-        claims = {claim for pod in pods for claim in claims_of(pod)}
-        others = (volume for volume in self._volumes.indexed(_REPLICATED, "") if self._claim_for(volume) in claims)
-        siblings = filter(None, map(replication.of_volume, others))
-        tried = [name for name in self._tried.get(key, ()) if name != record.peer]
-        if not (chosen := planning.choose_peer(record, nodes, candidates, pods, siblings, load, tried)):
-            return record, None
-        self._tried[key] = [*tried, record.peer]
+        self._tried[key] = [*(name for name in self._tried.get(key, ()) if name != record.peer), record.peer]
+        if planning.has_failed(record, record.peer):
+            # Otherwise a volume would give up a current copy for that node again and again.
+            self._failed.setdefault(key, set()).add(record.peer)
         retired = (*(node for node in record.retired if node != chosen), *([record.peer] if peer is not None else []))
         faults = {node: fault for node, fault in record.faults.items() if node in (record.primary, *retired)}
         # A retired node deletes only the copy that is named here.
@@ -230,15 +264,20 @@ class ReplicatedVolumeController(Controller):
             volume = self._volume_of(claim)
             yield claim, replication.of_volume(volume) if volume is not None else None
 
+    def _is_shared(self, claim: Item | None) -> bool:
+        """Whether several nodes can use the volume of a claim that is not replicated."""
+        volume = self._volume_of(claim)
+        if claim is None or volume is None or volume_binding.host_path_of(volume):
+            return False
+        return not {"ReadWriteMany", "ReadOnlyMany"}.isdisjoint(claim.spec.get("accessModes") or ())
+
     def _placement_obstacle(self, pod: Pod, node: Node) -> str:
         """Return why a pod can never run on a node, or an empty string if nothing prevents that."""
         for key, (claim, record) in zip(claims_of(pod), self._volumes_of(pod), strict=True):
-            modes = set(claim.spec.get("accessModes") or ()) if claim is not None else set()
-            volume = self._volume_of(claim)
             if record is not None:
                 if node.name not in (record.primary, record.peer):
                     return f"also has the claim {key.name}, which has no copy on node {node.name}"
-            elif volume is None or volume_binding.host_path_of(volume) or not modes & {"ReadWriteMany", "ReadOnlyMany"}:
+            elif not self._is_shared(claim):
                 return f"also has the claim {key.name}, which is not replicated"
         return "" if planning.suits(pod, node) else f"is kept from node {node.name} by its node affinity or a taint"
 

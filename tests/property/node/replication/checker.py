@@ -193,13 +193,13 @@ class Checker:
     def _full(self, record: Record) -> Replication:
         return replace(Replication("/", 1, "", self._policy, "", _OTHER[record.primary]), **record._asdict())
 
-    def _decision_for(self, record: Record, side: kernel.Side, agent: Agent, late: bool) -> Agent:
+    def _decision_for(self, record: Record, side: kernel.Side, agent: Agent, late: bool, leaving: str = "") -> Agent:
         """As `Replica._plan` does. It waits for its disk first, so the kernel has written its metadata by then."""
         if record.disputed or side.is_writing or agent.write or agent.action:
             return agent
         if agent.term > record.term:
             return agent._replace(write=record._replace(term=agent.term, disputed="a"))
-        full = self._full(record)
+        full = replace(self._full(record), leaving=leaving)
         unconfirmed = agent.unconfirmed and not protocol.confirms(full, "a", side.copy, agent.term, agent.base)
         is_alone = record.primary == "a" and record.standing is Standing.STALE and not unconfirmed
         base = side.copy.base if is_alone and side.copy and side.copy.base else agent.base
@@ -266,6 +266,9 @@ class Checker:
             yield from (("restore", what, after) for what, after in _restores(state))
         if record.primary != "a" or record.disputed:
             return
+        # The request changes single decisions and may be withdrawn at any time, so the model's record lacks it.
+        if (asked := self._decision(record, pair.a, a, False, "b")).action is Action.DISCONNECT:
+            yield "move", "lets a peer go that is to be replaced", (record, pair, asked, b, restored)
         if record.standing is Standing.CURRENT and not record.waiting:
             for move in (Move.HANDOVER, Move.TAKEOVER):
                 yield "move", f"the controller asks for a {move}", _stored(state, record._replace(move=move))

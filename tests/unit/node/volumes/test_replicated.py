@@ -324,3 +324,81 @@ async def test_every_node_is_tried_before_one_that_had_no_room():
             site.machines[name].free = GIB
         site.power_off(site.record.peer)
         await site.until(lambda: site.is_whole() and site.record.peer == roomy, within=450)
+
+
+async def taint(site, name, *effects):
+    taints = [{"key": "dedicated", "effect": effect} for effect in effects]
+    await site.client.patch(resources.NODES, name, {"spec": {"taints": taints}})
+
+
+async def seconds_with_one_copy(site, during):
+    seconds = 0
+    for _ in range(during):
+        await asyncio.sleep(1)
+        seconds += not all(record.whole for record in site.records)
+    return seconds
+
+
+@virtual
+async def test_a_second_copy_leaves_a_node_whose_taint_keeps_the_pod_away():
+    async with Site(nodes=4, rebuildAfter="2m").working(("data", "log")) as site:
+        old, new = site.record.primary, site.record.peer
+        await taint(site, old, "NoExecute")
+        await site.until(lambda: site.runs_on(new) and site.is_whole())
+        pod = site.client.read(resources.PODS, "db-0", NAMESPACE)["metadata"]["uid"]
+        assert not await seconds_with_one_copy(site, during=90)
+        assert list(site.findings()) == ["VolumeCannotFailOver"]
+        assert await seconds_with_one_copy(site, during=120) < 15
+        (third,) = {record.peer for record in site.records}
+        assert third != old
+        assert site.is_whole()
+        assert not site.findings()
+        assert not site.machines[old].sizes
+        assert site.client.read(resources.PODS, "db-0", NAMESPACE)["metadata"]["uid"] == pod
+        site.power_off(new)
+        await site.until(lambda: site.runs_on(third), within=30)
+
+
+@pytest.mark.parametrize("case", ["cordon", "short taint", "no better node", "minCopies 2", "no failover"])
+@virtual
+async def test_a_current_copy_is_not_given_up_in_vain(case):
+    parameters = {"minCopies 2": {"minCopies": "2"}, "no failover": {"failover": "false"}}.get(case, {})
+    async with Site(rebuildAfter="1m", **parameters).working() as site:
+        peer = site.record.peer
+        if case == "cordon":
+            await site.client.patch(resources.NODES, peer, {"spec": {"unschedulable": True}})
+        else:
+            for name in site.machines if case == "no better node" else [peer]:
+                await taint(site, name, "NoSchedule")
+        assert not await seconds_with_one_copy(site, during=45)
+        if case == "short taint":
+            await taint(site, peer)
+        assert not await seconds_with_one_copy(site, during=120)
+        assert site.record.peer == peer
+
+
+@virtual
+async def test_a_current_copy_is_given_up_only_once_for_a_node_that_cannot_make_one():
+    async with Site(rebuildAfter="1m").working() as site:
+        peer = site.record.peer
+        (third,) = site.machines.keys() - set(site.record.nodes)
+        site.machines[third].free = 0
+        await taint(site, peer, "NoSchedule")
+        await site.until(lambda: site.record.peer == third)
+        await site.until(lambda: site.record.peer == peer and site.is_whole())
+        assert not await seconds_with_one_copy(site, during=200)
+
+
+@virtual
+async def test_a_copy_that_is_to_leave_counts_until_the_primary_has_given_it_up():
+    async with Site(rebuildAfter="1m").working() as site:
+        first, second = site.record.primary, site.record.peer
+        # The agent hangs, so it does not notice that its disk fails and only the peer gets the writes.
+        site.kill_agent(first)
+        site.agents.down.discard(first)
+        site.machines[first].fail_disk()
+        await taint(site, second, "NoSchedule")
+        await asyncio.sleep(120)
+        assert (site.record.leaving, site.record.peer, site.record.whole) == (second, second, True)
+        site.power_on(first)
+        await site.until(lambda: site.record.primary == second)

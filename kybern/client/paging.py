@@ -5,10 +5,17 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Protocol
 
-from kybern.client.store import RangeResult
+from kybern.client.store import PAGE_BYTES, RangeResult
 
-# An external etcd does not bound a page in bytes. This many of the largest objects still fit into one gRPC message.
-MAX_KEYS = 500
+# The limit of a first page, and the most for any: so many of the largest objects still fit into one gRPC message.
+MIN_KEYS = 8
+_MAX_KEYS = 500
+
+
+def limit_after(page: RangeResult) -> int:
+    """The limit for the page after this one. kybern-store bounds a page in bytes, but an external etcd does not."""
+    size = sum(len(pair.value) for pair in page.items)
+    return max(MIN_KEYS, min(_MAX_KEYS, 4 * len(page.items), len(page.items) * PAGE_BYTES // max(size, 1)))
 
 
 class _Reader(Protocol):
@@ -21,9 +28,10 @@ async def pages(store: _Reader, start: bytes, end: bytes, revision: int = 0) -> 
     Raises:
         CompactedError: when the store forgets the revision meanwhile.
     """
+    limit = MIN_KEYS
     while True:
-        page = await store.range(start, end, limit=MAX_KEYS, revision=revision)
+        page = await store.range(start, end, limit=limit, revision=revision)
         yield page
         if not page.more:
             return
-        start, revision = page.items[-1].key + b"\0", revision or page.revision
+        start, revision, limit = page.items[-1].key + b"\0", revision or page.revision, limit_after(page)

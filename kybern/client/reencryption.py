@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import msgspec
 
 from kybern.client.encrypted import REGISTRY, Keyring, problem, sealed_with
-from kybern.client.paging import MAX_KEYS
+from kybern.client.paging import MIN_KEYS, limit_after
 from kybern.client.store import Compare, Delete, Get, KeyValue, Put, StoreClient, Target, prefix_end
 
 _PREFIX = b"/kybern/encryption/"
@@ -111,11 +111,11 @@ async def reencrypt(store: StoreClient, keyring: Keyring, *, rewrite: bool) -> R
 
 
 async def _objects(store: StoreClient) -> AsyncIterator[KeyValue]:
-    start = REGISTRY
+    start, limit = REGISTRY, MIN_KEYS
     while True:
-        page = await store.range(start, prefix_end(REGISTRY), limit=MAX_KEYS)
+        page = await store.range(start, prefix_end(REGISTRY), limit=limit)
         for pair in page.items:
             yield pair
         if not page.more:
             return
-        start = page.items[-1].key + b"\0"
+        start, limit = page.items[-1].key + b"\0", limit_after(page)

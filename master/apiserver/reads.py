@@ -14,7 +14,7 @@ from kybern.api.errors import Cause, CauseType, StatusError
 from kybern.api.metadata import encode, splice_resource_version
 from kybern.api.resources import EVENTS, Resource
 from kybern.client.interface import EventType, WatchEvent
-from kybern.client.paging import MAX_KEYS
+from kybern.client.paging import MIN_KEYS, limit_after
 from kybern.client.store import KeyValue, prefix_end
 from master.apiserver.registry.context import ServerContext
 from master.apiserver.writes.scale import scale_bytes
@@ -153,7 +153,7 @@ class Reader:
         latest = await self._context.storage.revision()
         if revision > latest:
             await self._context.cacher.reached(revision)
-        count, size = MAX_KEYS, 0
+        count, size = MIN_KEYS, 0
         while True:
             if limit and selection.everything:
                 count = min(count, limit - len(items))
@@ -174,7 +174,7 @@ class Reader:
                     return Listed([e.raw for e in items], revision, token, remaining)
             if not page.more:
                 return Listed([e.raw for e in items], revision)
-            start = page.items[-1].key + b"\0"
+            start, count = page.items[-1].key + b"\0", limit_after(page)
 
     def _read(self, selection: Selection, pair: KeyValue) -> Entry | None:
         resource = selection.resource

@@ -298,10 +298,17 @@ async def test_pages_are_bounded_in_bytes_where_large_values_follow_small_ones(s
     for name, value in stored.items():
         await store.client.txn([], [Put(name, value)])
     read = [page.items async for page in pages(store.client, PREFIX, END)]
-    assert [len(items) for items in read] == [103, 3, 3, 1]
+    assert [len(items) for items in read] == [8, 32, 63, 3, 3, 1]
     assert {pair.key: pair.value for items in read for pair in items} == stored
     assert len((await store.client.range(PREFIX, END)).items) == 110
     if store.endpoint is not None:
         # Other clients get what etcd would give them.
         listed = await etcdctl(store.endpoint, "get", "--prefix", "--limit=110", PREFIX.decode())
         assert listed.out.count(PREFIX.decode()) == 110
+
+
+@pytest.mark.parametrize("store", ["etcd"], indirect=True)
+async def test_pages_of_large_values_are_short_on_an_external_etcd_too(store: Store) -> None:
+    for number in range(20):
+        await store.client.txn([], [Put(key(f"{number:02}"), bytes(700_000))])
+    assert [len(page.items) async for page in pages(store.client, PREFIX, END)] == [8, 8, 4]

@@ -19,7 +19,6 @@ from kybern.api.records.backups.volume_transfers import PROVISIONAL, REQUEST
 from kybern.api.types import Pod
 from kybern.client.objects import path
 from kybern.errors import UserError
-from kybern.formatting import kubectl
 
 _MAX_ATTEMPTS = 3
 
@@ -33,7 +32,7 @@ def is_unbound(claim: Document) -> bool:
 async def why_needed(client: ProjectClient, document: Document) -> str:
     """Return why a claim must not be deleted, with the remedy, or "" if that loses nothing. Raises StatusError."""
     claim = msgspec.convert(document, StorageObject)
-    wait = f"See `kybern why pvc/{claim.name} -n {claim.namespace}`, and apply again"
+    wait = "Apply again once that is settled"
     if not is_unbound(document):
         return f"it has or awaits data. {wait}"
     try:
@@ -42,8 +41,7 @@ async def why_needed(client: ProjectClient, document: Document) -> str:
     except StatusError as error:
         if error.reason != Reason.FORBIDDEN:
             raise
-        command = kubectl(claim.namespace, "delete", "pvc", claim.name)
-        return f"you may not see whether a volume is on its way to it. If none is, run `{command}`, and apply again"
+        return "you may not see whether a volume is on its way to it. Give the volume another name in the file"
     reserved = [volume for volume in volumes if volume_binding.is_reserved_for(volume, claim)]
     if coming := reserved or volume_binding.candidates(claim, volumes):
         return f"it may get the volume {coming[0].name}. {wait}"

@@ -140,6 +140,6 @@ async def test_a_user_who_may_not_list_volumes_is_given_the_command(shop: Shop, 
         return await listing(self, kind, labels)
 
     monkeypatch.setattr(ProjectClient, "all", without_volumes)
-    with pytest.raises(UserError, match=r"kubectl .*delete pvc data"):
+    with pytest.raises(UserError, match="Give the volume another name"):
         await up(shop, "")
     assert shop.has(CLAIMS, "data")

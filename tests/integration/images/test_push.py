@@ -240,7 +240,7 @@ async def test_a_push_between_the_collectors_listing_and_its_deletions_keeps_its
 
 
 async def test_nothing_is_collected_while_a_name_cannot_be_read(world, monkeypatch):
-    monkeypatch.setattr(catalog, "_PAGE", 1)
+    monkeypatch.setattr("kybern.client.paging.MIN_KEYS", 1)
     await world.push(saved("app:1", ONE))
     await world.push(saved("app:2", TWO))
     await world.store.txn((), [Put(IMAGES + b"docker.io/library/app:2", b"{")])

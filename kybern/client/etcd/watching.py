@@ -127,11 +127,15 @@ class Watching:
 
     async def _send_progress_requests(self, call: _Stream) -> None:
         request = watch_pb2.WatchRequest(progress_request=watch_pb2.WatchProgressRequest())
+        # Debian 12's etcd 3.4 reports its own revision even for a watch that is still catching up. So a new watch gets
+        # a whole interval for that.
+        delay = _PROGRESS_INTERVAL
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(until_tick(_PROGRESS_INTERVAL)):
+                async with asyncio.timeout(delay):
                     await self._asked.wait()
             self._asked.clear()
+            delay = until_tick(_PROGRESS_INTERVAL)
             if not await send(call, request):
                 # The stream's reader gets the same failure, with its cause.
                 return

@@ -204,7 +204,9 @@ async def test_watch_delivers_past_and_new_events_in_order(store: Store) -> None
     assert [c.deleted for c in changes] == [False, False, False, True]
 
 
-async def test_a_watch_begins_after_its_revision(store: Store) -> None:
+async def test_a_watch_begins_after_its_revision(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The time for the periodic request for progress has just come.
+    monkeypatch.setattr("kybern.client.etcd.watching.until_tick", lambda _: 0.001)
     client = store.client
     first = (await client.txn([], [Put(key("a"), b"1")])).revision
     second = (await client.txn([], [Put(key("a"), b"2")])).revision

@@ -71,7 +71,8 @@ def volume_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -
     if was and record and record != was and record.epoch <= was.epoch:
         detail = "the record of a replicated volume cannot be edited or set back; leave it as the cluster has it now"
         out.append(forbidden(f"metadata.annotations[{replication.RECORD}]", detail))
-    elif was and not record:
+    # A move may take the data out of the replicated file system. The record then stays until the copies are gone.
+    elif was and not record and not (_completes_transfer(new, old) and replication.record_of(after) == was):
         detail = "a replicated volume must keep a valid record, which alone says where its data is"
         out.append(forbidden(f"metadata.annotations[{replication.RECORD}]", detail))
     if _completes_transfer(new, old):

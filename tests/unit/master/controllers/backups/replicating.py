@@ -6,7 +6,11 @@ from collections import defaultdict
 from pathlib import Path
 
 from kybern.api import resources
+from kybern.api.field_errors import Causes
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.records import replication
+from kybern.api.validation import storage
+from kybern.client.interface import EventType
 from master.apiserver.bootstrap.default_classes import classes
 from node.volumes.replicated.replica import NodeParts
 from node.volumes.replicated.replicator import Replicator
@@ -53,6 +57,12 @@ async def database():
         yield rig
         for task in running:
             task.cancel()
+    # The fake API validates nothing.
+    refusals: Causes = []
+    for change in rig.client._history:
+        if change.resource == PERSISTENT_VOLUMES and change.type is EventType.MODIFIED and change.old is not None:
+            storage.volume_update(change.new, change.old, refusals)
+    assert refusals == [], "the API server would refuse these writes"
 
 
 def record(rig, name=CLAIM):

@@ -60,7 +60,10 @@ async def database():
     # The fake API validates nothing.
     refusals: Causes = []
     for change in rig.client._history:
-        if change.resource == PERSISTENT_VOLUMES and change.type is EventType.MODIFIED and change.old is not None:
+        if change.resource != PERSISTENT_VOLUMES or change.type is not EventType.MODIFIED or change.old is None:
+            continue
+        # A restore of the store makes the revision jump, and is no write to the API.
+        if change.revision - int(change.old["metadata"]["resourceVersion"]) < 10**9:
             storage.volume_update(change.new, change.old, refusals)
     assert refusals == [], "the API server would refuse these writes"
 

@@ -62,11 +62,15 @@ async def launched(program: str = "chromium") -> AsyncIterator[Browser]:
 
 @dataclass
 class Window:
-    """A page of the dashboard, and what went wrong in it. `refusals` are answers that a test provokes."""
+    """A page of the dashboard, and what went wrong in it. `refusals` are answers that a test provokes.
+
+    With `loses_server`, a failed connection is no fault. The browser reports one in its own time, even after the test.
+    """
 
     page: Page
     url: str
     refusals: set[int] = field(default_factory=set)
+    loses_server: bool = False
     faults: list[str] = field(default_factory=list)
 
     async def open(self, place: str) -> Page:
@@ -96,6 +100,7 @@ class Window:
     def take(self, message: ConsoleMessage) -> None:
         """Keep errors and warnings, unless they tell of a refusal that is meant."""
         meant = _DROPPED in message.text or any(f"status of {code}" in message.text for code in self.refusals)
+        meant |= self.loses_server and ("net::ERR_" in message.text or "WebSocket" in message.text)
         # The overview asks about every object, also one that is deleted at that moment.
         meant |= "status of 404" in message.text and "/kybern/v1/why?" in message.location.get("url", "")
         if message.type in ("error", "warning") and not meant:

@@ -63,8 +63,8 @@ async def window_on_own_master(cluster, chromium):
     await start()
     async with running, windows_of(chromium, f"https://{config.rest_address}/ui/", cluster.token) as browse:
         window = await browse()
+        window.loses_server = True
         yield window, outage
-        window.faults[:] = [fault for fault in window.faults if "net::ERR_" not in fault and "WebSocket" not in fault]
 
 
 async def test_a_log_goes_on_after_a_restart_of_the_master(cluster, chromium):

@@ -50,6 +50,10 @@ class UnwiredPodNetwork(PodNetwork):
         """There is nothing to wait for."""
 
     @override
+    async def forget_connections(self, namespace: Path) -> None:
+        """There are none."""
+
+    @override
     async def detach(self, sandbox: str) -> None:
         self._addresses.pop(sandbox, None)
 

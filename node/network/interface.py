@@ -55,6 +55,10 @@ class PodNetwork(Wiring, Protocol):
         """
         ...
 
+    async def forget_connections(self, namespace: Path) -> None:
+        """Drop the TCP connections that a sandbox's programs have closed, which hold their ports for up to a minute."""
+        ...
+
 
 class FakePodNetwork(PodNetwork):
     """Counts up addresses; wires nothing."""
@@ -63,6 +67,8 @@ class FakePodNetwork(PodNetwork):
         self._free = ipaddress.ip_network(cidr).hosts()
         next(self._free)
         self._addresses: dict[str, str] = {}
+        # The argument of each call of `forget_connections`.
+        self.forgotten: list[Path] = []
 
     @override
     async def attach(self, sandbox: str, namespace: Path, pod: Pod | None = None) -> str:
@@ -73,6 +79,10 @@ class FakePodNetwork(PodNetwork):
     @override
     async def admit(self, pod: Pod, address: str, namespace: Path | None = None) -> None:
         pass
+
+    @override
+    async def forget_connections(self, namespace: Path) -> None:
+        self.forgotten.append(namespace)
 
     @override
     async def detach(self, sandbox: str) -> None:

@@ -297,8 +297,20 @@ class ActionExecutor:
                 except ActionError as error:
                     self.report("Failed", f"Error: {error}", warning=True, container=spec.name)
                     raise
+            await self._free_ports(action)
             container = await self._create_and_start(action, image, env, address)
         await self._post_start(action.key, container, spec, address)
+
+    async def _free_ports(self, action: StartContainer) -> None:
+        """Docker gives a restarted container a new network, in which its program can listen without SO_REUSEADDR.
+
+        While another container of the pod runs, a connection that looks closed may be one from which it still reads.
+        """
+        pod, namespace = self._pod(), action.sandbox.network_namespace
+        if not action.attempt or namespace is None or pod.spec.host_network or not like_docker.is_requested(pod):
+            return
+        if not any(map(is_live, self._node.pleg.seen(pod.uid).containers)):
+            await self._node.network.forget_connections(namespace)
 
     def _attempts(self, name: str) -> list[Container]:
         """The attempts of a container that may pass their files on."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -13,9 +14,12 @@ from typing_extensions import override
 from kybern.api.types import Pod
 from kybern.key import Key
 from node.network.interface import NetworkError, PodNetwork, Wiring
+from node.network.linux.commands import RoutingError, run_tool
 from node.network.local_pods import LocalPods
 from node.network.pods import bandwidth
 from node.network.pods.cni import CniWiring
+
+log = logging.getLogger(__name__)
 
 # Seconds to wait for the packet filter before the pod's start fails and is retried.
 _ENFORCEMENT_TIMEOUT = 15.0
@@ -85,6 +89,15 @@ class GuardedPodNetwork(PodNetwork):
         except TimeoutError as error:
             message = f"host ports and network policies of {pod} are not in force after {_ENFORCEMENT_TIMEOUT:.0f} s"
             raise NetworkError(message) from error
+
+    @override
+    async def forget_connections(self, namespace: Path) -> None:
+        closed = ("state", "time-wait", "state", "fin-wait-2")
+        try:
+            await run_tool("", "nsenter", f"--net={namespace}", "ss", "--kill", "-tn", *closed, package="iproute2")
+        except RoutingError as error:
+            # Most programs can listen in spite of those connections, so the start goes on.
+            log.warning("a pod keeps its closed connections: %s", error)
 
     @override
     async def detach(self, sandbox: str) -> None:

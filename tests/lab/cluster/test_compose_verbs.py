@@ -49,6 +49,10 @@ def test_commands_get_their_streams_users_and_volumes(cluster: Cluster, docker: 
         cluster.kubectl("label", "namespace", "verbs", "pod-security.kubernetes.io/enforce=restricted")
         assert compose("exec", "-u", "root", "db", "id", code=1) == b""
         cluster.kubectl("label", "namespace", "verbs", "pod-security.kubernetes.io/enforce-")
+        # A program without SO_REUSEADDR cannot listen on a port that has such a connection.
+        assert b"TIME_WAIT" in compose("exec", "web", "sh", "-c", "httpd -p 81; wget -qO- 0:81; sleep 1; netstat -tn")
+        compose("restart", "web")
+        assert b":81 " not in compose("exec", "web", "netstat", "-tn")
         compose("stop", "db")
         compose("cp", "db:/data", "fetched")
         assert (tmp_path / "fetched" / "f").read_bytes() == dump

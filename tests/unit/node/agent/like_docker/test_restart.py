@@ -241,3 +241,20 @@ def test_reboots_do_not_use_up_the_restarts(tmp_path):
         assert node.entry("p")["ready"]
 
     scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize(("case", "times"), [("alone", 1), ("plain", 0), ("host network", 0), ("beside another", 0)])
+def test_a_restarted_container_finds_its_ports_free(tmp_path: Path, case: str, times: int) -> None:
+    async def steps(node: Bench) -> None:
+        await begin(node)
+        document = pod("q", container(), *([container("other")] if case == "beside another" else ()))
+        document["metadata"]["annotations"] = {} if case == "plain" else LIKE_DOCKER
+        document["spec"]["hostNetwork"] = case == "host network"
+        node.client.put(resources.PODS, document)
+        await node.running("q")
+        assert not node.network.forgotten
+        node.runtime.finish(node.entry("q")["containerID"].partition("://")[2], 1)
+        await node.until(lambda: node.entry("q")["restartCount"] == 1, 400)
+        assert len(node.network.forgotten) == times
+
+    scenario(tmp_path, steps)

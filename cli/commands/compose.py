@@ -218,7 +218,8 @@ def _change(
     selection.act(
         name,
         lambda client, output: verb(Lifecycle(client, output, timeout, dry_run=selection.dry_run)),
-        connections=len(KINDS),
+        # `restart` also reads the pods and their revisions.
+        connections=len(KINDS) + 3,
     )
 
 

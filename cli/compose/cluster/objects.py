@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
 from cli.compose import naming
 from cli.compose.ownership import Document, field_manager, is_applied, role_of
-from cli.shared.waiting import Watched
+from cli.shared.waiting import Watched, until
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.records.compose import deploys
 from kybern.api.resources import Resource
 from kybern.client.interface import PatchType, Propagation
 from kybern.client.objects import ObjectsClient, path
+
+T = TypeVar("T")
 
 CLAIM = "PersistentVolumeClaim"
 POLICY = "NetworkPolicy"
@@ -58,6 +61,17 @@ class ProjectClient:
     async def find(self, name: ObjectName) -> Document | None:
         """Return an object of the namespace, whether or not it is the project's, or None if it does not exist."""
         return await self.api.find(RESOURCES[name[0]], name[1], self.namespace)
+
+    async def until(
+        self, name: ObjectName, look: Callable[[Document | None], T | None], timeout: float = math.inf
+    ) -> T | None:
+        """Show `look` an object, or None for an absent one, until it returns a true result. Return None on a timeout."""
+        watched = self.watching(name)
+
+        async def look_once() -> T | None:
+            return look(await watched.find(name[1]))
+
+        return await until(look_once, watched, timeout=timeout)
 
     async def all(self, kind: str, labels: str = "") -> list[Document]:
         """List the namespace's objects of a kind, also those that are not the project's."""

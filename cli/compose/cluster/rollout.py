@@ -282,12 +282,12 @@ class Rollout:
     async def _until(self, name: ObjectName, holds: Callable[[Document | None], bool], problem: str) -> Document | None:
         document: Document | None = None
 
-        async def look() -> bool:
+        def look(found: Document | None) -> bool:
             nonlocal document
-            document = await self._client.find(name)
+            document = found
             self._show(f"waiting for {format_name(name)}")
             return holds(document)
 
-        if not await waiting.until(look, self._client.watching(name), timeout=self._timeout):
+        if not await self._client.until(name, look, self._timeout):
             raise await self._error(name, f"{problem} after {self._timeout:g} s")
         return document

@@ -10,7 +10,7 @@ import msgspec
 from cli.compose import naming
 from cli.compose.cluster.objects import ObjectName, format_name
 from cli.compose.execute.base import Context, Effect, Operation
-from cli.shared import waiting
+from cli.compose.ownership import Document
 from cli.shared.reporting import warning
 from kybern.api.errors import Reason, StatusError
 from kybern.api.records.compose import restart_requests
@@ -52,7 +52,7 @@ class Restart(Operation):
             if (pod := await _find(context, name)) is None:
                 continue
             if not await self._restart(context, pod):
-                is_done = False
+                is_done = context.has_restarted = False
             elif pod.ready and name != self.pods[-1] and not await _until(context, name, _is_ready, context.timeout):
                 problem = f"{name} is not healthy {context.timeout:g} s after its restart, so the others keep running"
                 raise UserError(problem, "`kybern compose ps` shows how all services are doing")
@@ -84,6 +84,8 @@ class RequireRestarted(Operation):
         return "the command would fail here if a node has not restarted its container"
 
     async def run(self, context: Context) -> None:
+        if context.has_restarted:
+            return
         services = {name: service for service, names in self.pods.items() for name in names}
         pods = (msgspec.convert(document, Pod) for document in await context.client.labelled("Pod"))
         if late := [pod for pod in pods if pod.name in services and restart_requests.is_pending(pod)]:
@@ -128,16 +130,19 @@ def _is_ready(pod: Pod) -> bool:
 
 async def _find(context: Context, name: str) -> Pod | None:
     """Return a pod, or None if it has ended or is being deleted."""
-    document = await context.client.find(("Pod", name))
+    return _living(await context.client.find(("Pod", name)))
+
+
+def _living(document: Document | None) -> Pod | None:
     pod = None if document is None else msgspec.convert(document, Pod)
     return None if pod is None or pod.deleting or pod.finished else pod
 
 
 async def _until(context: Context, name: str, holds: Callable[[Pod], bool], timeout: float) -> bool:
-    async def look() -> bool:
-        return (pod := await _find(context, name)) is None or holds(pod)
+    def look(document: Document | None) -> bool:
+        return (pod := _living(document)) is None or holds(pod)
 
-    return bool(await waiting.until(look, context.client.watching(("Pod", name)), timeout=timeout))
+    return bool(await context.client.until(("Pod", name), look, timeout))
 
 
 async def _annotate(context: Context, pod: Pod, text: str | None) -> None:

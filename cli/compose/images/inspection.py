@@ -207,14 +207,13 @@ async def _ask_node(client: ProjectClient, service: _Service) -> _Report | None:
     name = f"inspect-{service.label[:45]}-{secrets.token_hex(4)}"
     deadline = asyncio.get_running_loop().time() + _MIN_TIMEOUT
 
-    async def answered() -> _Report | str | None:
-        stored = await client.find(("Pod", name))
+    def answered(stored: Document | None) -> _Report | str | None:
         found = msgspec.convert(stored, Pod) if stored is not None else None
         return _answer(found, service, asyncio.get_running_loop().time() - deadline)
 
     try:
         await _create_pod(client, name, service)
-        if isinstance(answer := await until(answered, client.watching(("Pod", name))), _Report):
+        if isinstance(answer := await client.until(("Pod", name), answered), _Report):
             return answer
     except StatusError as error:
         if error.reason != Reason.FORBIDDEN:

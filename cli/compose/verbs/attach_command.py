@@ -7,9 +7,9 @@ from collections.abc import AsyncIterable, AsyncIterator
 from dataclasses import replace
 
 from cli.compose.cluster.objects import ProjectClient
+from cli.compose.ownership import Document
 from cli.compose.verbs.attached import TERMINATED
 from cli.compose.verbs.containers import Container, containers_in
-from cli.shared import waiting
 from kybern.client import remote_command
 from kybern.client.remote_command import Streams
 from kybern.errors import UserError
@@ -55,14 +55,13 @@ async def attach(client: ProjectClient, target: Container, streams: Streams, det
     except _DetachedError:
         return 0
 
-    async def exit_codes() -> list[int]:
-        pod = await client.find(("Pod", target.name))
+    def exit_codes(pod: Document | None) -> list[int]:
         same = [each for each in containers_in([pod] if pod else []) if each.service == target.service]
         if not same or same[0].created_at != target.created_at or same[0].state == "removing":
             return [TERMINATED]
         return [same[0].exit_code] if same[0].ends > target.ends else []
 
-    if not (codes := await waiting.until(exit_codes, client.watching(("Pod", target.name)), timeout=_REPORT_TIMEOUT)):
+    if not (codes := await client.until(("Pod", target.name), exit_codes, _REPORT_TIMEOUT)):
         raise UserError(f"the connection to {target.service} has ended, but its container still runs")
     return codes[0]
 

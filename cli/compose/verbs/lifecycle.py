@@ -22,6 +22,7 @@ from cli.compose.execute.session import Session
 from cli.compose.images import cluster_images
 from cli.compose.load.project import Project
 from cli.compose.notes import Output, require_no_blockers
+from cli.compose.ownership import Document
 from cli.compose.plan.guards import deleted_claims
 from cli.compose.plan.lifecycle import plan_restart, plan_scale, plan_start, plan_stop
 from cli.compose.verbs import service_selection
@@ -70,18 +71,19 @@ class Lifecycle:
 
     async def restart(self, scope: Scope, grace: int | None = None, *, dependents: bool = True) -> None:
         """Restart the containers of services, with their files; also the `dependents` that have `restart: true`."""
+
+        async def read(client: ProjectClient) -> tuple[State, list[Document]]:
+            return await asyncio.gather(read_state(client), client.labelled("Pod", *newest.REVISIONS.values()))
+
         session = self._session(scope.command("restart", *_given({"--no-deps": not dependents})))
-        async with session.reading(read_state) as state:
+        async with session.reading(read) as (state, documents):
             await check_origin(session, scope.project)
             names = self._existing(scope, state)
             if dependents and scope.names and scope.project is not None:
                 scope = Scope(service_selection.with_restarted(scope.project, scope.names), scope.project)
                 names = scope.workloads(state)
             require_no_blockers(deleted_claims.notes(state, [state.owned[name] for name in names]), strict=False)
-            moved, documents = await asyncio.gather(
-                cluster_images.moved_tags(session.client, state.workloads),
-                session.client.labelled("Pod", *newest.REVISIONS.values()),
-            )
+            moved = await cluster_images.moved_tags(session.client, state.workloads)
             outdated = newest.outdated_pods([*state.workloads, *documents])
             pods = [msgspec.convert(each, Pod) for each in documents if each["kind"] == "Pod"]
             named = set(map(naming.label, scope.names))

@@ -34,7 +34,7 @@ from cli.compose.verbs.local_paths import LocalPath
 from cli.shared import writers
 from cli.shared.reporting import Notice, Unchanged, warning
 from cli.shared.retrying import RetryingClient, is_transient
-from cli.shared.waiting import HOPELESS, until
+from cli.shared.waiting import HOPELESS
 from kybern.api.errors import StatusError
 from kybern.api.records.compose import finished_pods
 from kybern.api.records.compose.image_facts import ImageStart
@@ -387,8 +387,8 @@ async def run_without_gate(
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _state(client: ProjectClient, pod: str, container: str) -> Document:
-    if (found := await client.find(("Pod", pod))) is None:
+def _state(found: Document | None, pod: str, container: str) -> Document:
+    if found is None:
         raise UserError(f"the pod {pod} was deleted")
     status = found.get("status", {})
     lists = ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses")
@@ -411,8 +411,8 @@ async def started(
         StatusError: the API refuses, or cannot be reached.
     """
 
-    async def look() -> Document | None:
-        state = await _state(client, pod, container)
+    def look(found: Document | None) -> Document | None:
+        state = _state(found, pod, container)
         details: Document = next(iter(state.values()), {})
         if details.get("reason") in (_HOPELESS if may_fail else (*_HOPELESS, *_CANNOT_START)):
             raise UserError(f"{container} cannot start: {details.get('message') or details['reason']}")
@@ -421,7 +421,7 @@ async def started(
         show(f"starting {pod}")
         return None
 
-    if state := await until(look, client.watching(("Pod", pod)), timeout=_START_TIMEOUT):
+    if state := await client.until(("Pod", pod), look, _START_TIMEOUT):
         return state
     explanation = await rollout.explain(client, ("Pod", pod))
     problem = f"{container} has not started after {_START_TIMEOUT:g} s"
@@ -436,9 +436,9 @@ async def exit_code(client: ProjectClient, pod: str, container: str) -> int:
         StatusError: the API refuses, or cannot be reached.
     """
 
-    async def look() -> Document | None:
-        return (await _state(client, pod, container)).get("terminated")
+    def look(found: Document | None) -> Document | None:
+        return _state(found, pod, container).get("terminated")
 
-    if ended := await until(look, client.watching(("Pod", pod)), timeout=_END_TIMEOUT):
+    if ended := await client.until(("Pod", pod), look, _END_TIMEOUT):
         return int(ended["exitCode"])
     raise UserError(f"the connection to {pod} has ended, and its node reports no exit code")

@@ -99,6 +99,9 @@ async def test_restart_stop_and_start_change_independent_services_side_by_side(s
     restarts = [each.split()[0] for each in restart.requests if "PATCH" in each and "/pods/" in each]
     assert len(restarts) == services
     assert len(set(restarts)) <= 3
+    # The journal, the lock with the project, and the entry in the journal come before a pod is read and changed.
+    assert min(map(int, restarts)) == 5
+    assert sum(each.endswith("/pods") for each in restart.requests) <= 1 + services
     stops_and_starts = [each.split()[0] for each in both.requests if "PATCH" in each and "/deployments/" in each]
     # Each service is stopped and started, and gets its fields back each time. In turn, six would take 24 steps.
     assert len(stops_and_starts) == 4 * services

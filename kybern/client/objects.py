@@ -5,7 +5,7 @@ Daemons speak gRPC (`kybern.client.grpc`), which can watch too.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -15,7 +15,7 @@ from kybern.api.resources import Resource
 from kybern.client.interface import ListResult, PatchType, Propagation
 from kybern.client.rest import Api
 
-_PAGE = 500
+PAGE = 500
 
 
 class ObjectsClient(Api):
@@ -42,13 +42,23 @@ class ObjectsClient(Api):
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
         """List the objects that match the selectors, page by page; in all namespaces if none is given."""
         items: list[bytes] = []
-        query = {"limit": str(_PAGE), **({"labelSelector": labels} if labels else {})}
+        revision = 0
+        async for page in self.pages(resource, namespace, labels=labels, fields=fields):
+            items += page.items
+            revision = page.revision
+        return ListResult(items, revision)
+
+    async def pages(
+        self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "", limit: int = PAGE
+    ) -> AsyncIterator[ListResult]:
+        """Yield the parts of a `list`, of at most `limit` objects each."""
+        query = {"limit": str(limit), **({"labelSelector": labels} if labels else {})}
         query |= {"fieldSelector": fields} if fields else {}
         while True:
             page = msgspec.json.decode(await self.ask("GET", path(resource, namespace), query), type=_Page)
-            items += map(bytes, page.items or ())
+            yield ListResult([*map(bytes, page.items or ())], int(page.metadata.version or 0))
             if not page.metadata.next:
-                return ListResult(items, int(page.metadata.version or 0))
+                return
             query["continue"] = page.metadata.next
 
     async def create(

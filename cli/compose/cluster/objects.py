@@ -65,7 +65,7 @@ class ProjectClient:
     async def until(
         self, name: ObjectName, look: Callable[[Document | None], T | None], timeout: float = math.inf
     ) -> T | None:
-        """Show `look` an object, or None for an absent one, until it returns a true result. Return None on a timeout."""
+        """Show `look` an object, or None for an absent one, until its result is true. Return None on a timeout."""
         watched = self.watching(name)
 
         async def look_once() -> T | None:

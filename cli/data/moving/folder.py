@@ -8,7 +8,7 @@ checksums in the index.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any
@@ -134,10 +134,13 @@ def read_index(folder: Path) -> Index:
     return index
 
 
-def write_manifests(folder: Path, documents: Sequence[Document]) -> None:
-    """Write a file for each object, numbered in the order of creation. Any may hold a password, so the mode is 0600."""
+def write_manifests(folder: Path, documents: Iterable[Document], count: int) -> None:
+    """Write a file for each object, numbered in the order of creation. Any may hold a password, so the mode is 0600.
+
+    The numbers are wide enough for `count` objects, so that the names sort in that order.
+    """
     atomic_file.make_directories(folder / MANIFESTS, mode=0o700)
-    width = max(3, len(str(len(documents))))
+    width = max(3, len(str(count)))
     for number, document in enumerate(documents):
         name = f"{number:0{width}}-{_short(document['kind'].lower())}-{_short(document['metadata']['name'])}.yaml"
         atomic_file.write(folder / MANIFESTS / name, manifest_yaml.dump([document]).encode())

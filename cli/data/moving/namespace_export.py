@@ -23,6 +23,7 @@ from pathlib import Path
 from cli.data.backups.restoring import images as saved_images
 from cli.data.backups.restoring.namespace_plan import stale_warnings
 from cli.data.moving import classes, folder, objects, oci_layout, stopped_workloads
+from cli.data.moving.contents import Contents
 from cli.data.moving.folder import Archive, Image, Index
 from cli.data.moving.sources import Origin, Snapshot
 from cli.data.volumes import targets
@@ -52,19 +53,24 @@ async def export(
         raise UserError(f"{path} has a complete export, and an export overwrites nothing", "name a new folder")
     if not is_begun:
         targets.check_new(path)
-    snapshot = await origin.read_snapshot()
-    own = objects.chosen(snapshot.objects, snapshot.namespace.name)
-    if stop is not None:
-        stopped_workloads.check(snapshot.objects)
-        left_out = {*skip, *(index.skipped if index else ()), *snapshot.unreadable}
-        for one in own:
-            if one.plural == objects.CLAIMS and objects.has_data(one) and one.name not in left_out:
-                await origin.check_claim(one.name)
-    if index is None:
-        index = _begin(path, snapshot, own, skip, stops=stop is not None)
-    else:
-        _resume(path, index, snapshot, own, skip, stops=stop is not None)
-        output.line(f"Going on with the export of {index.time:%Y-%m-%d %H:%M} UTC, whose manifests stay as they are.")
+    # The file holds Secrets, so it lies on the disk that the user has chosen for them.
+    with tempfile.TemporaryFile(dir=path if is_begun else path.parent) as file:
+        contents = Contents(file)
+        snapshot = await origin.read_snapshot(contents.set_aside)
+        own = objects.chosen(snapshot.objects, snapshot.namespace.name)
+        if stop is not None:
+            stopped_workloads.check(snapshot.objects)
+            left_out = {*skip, *(index.skipped if index else ()), *snapshot.unreadable}
+            for one in own:
+                if one.plural == objects.CLAIMS and objects.has_data(one) and one.name not in left_out:
+                    await origin.check_claim(one.name)
+        if index is None:
+            index = _begin(path, snapshot, own, contents, skip, stops=stop is not None)
+        else:
+            _resume(path, index, snapshot, own, skip, stops=stop is not None)
+            output.line(
+                f"Going on with the export of {index.time:%Y-%m-%d %H:%M} UTC, whose manifests stay as they are."
+            )
     for line in (note for note in index.notes if note.startswith(_START_AGAIN)):
         output.line(line)
     if stop is not None and (writers := await stop(snapshot.objects)):
@@ -104,7 +110,9 @@ def _with_data(snapshot: Snapshot, own: Sequence[Stored], skip: Collection[str])
     return [claim.name for claim in wanted]
 
 
-def _begin(path: Path, snapshot: Snapshot, own: Sequence[Stored], skip: Collection[str], *, stops: bool) -> Index:
+def _begin(
+    path: Path, snapshot: Snapshot, own: Sequence[Stored], contents: Contents, skip: Collection[str], *, stops: bool
+) -> Index:
     """Create the export's folder with its manifests and its index, atomically, and return the index."""
     name, volumes = snapshot.namespace.name, dict[str, Archive | None].fromkeys(_with_data(snapshot, own, skip))
     exported = [snapshot.namespace, *own]
@@ -130,7 +138,7 @@ def _begin(path: Path, snapshot: Snapshot, own: Sequence[Stored], skip: Collecti
     staging = Path(tempfile.mkdtemp(prefix=f"{path.name[:100]}{targets.PARTIAL}", dir=path.parent))
     try:
         kept = (one for one in exported if one.plural != objects.CLAIMS or one.name not in skip)
-        folder.write_manifests(staging, [objects.portable(one, name) for one in kept])
+        folder.write_manifests(staging, (objects.portable(contents.whole(one), name) for one in kept), len(exported))
         folder.write_index(staging, index)
         targets.check_new(path)
         staging.rename(path)

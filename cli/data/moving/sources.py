@@ -17,11 +17,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+import msgspec
+
 from cli.data.backups.restoring import images as saved_images
 from cli.data.backups.restoring.namespace import find_backup
 from cli.data.backups.restoring.namespace_plan import Choice
 from cli.data.backups.restoring.source import Source, describe
-from cli.data.moving import classes, discovery, objects, tar_pods
+from cli.data.moving import classes, contents, discovery, objects, tar_pods
 from cli.data.volumes import archives, exports, targets
 from cli.data.volumes.exports import Receiver
 from cli.shared.reporting import Output
@@ -42,7 +44,7 @@ from kybern.backups.restic import Restic
 from kybern.backups.restore import namespace_objects
 from kybern.backups.restore.namespace_objects import pod_spec
 from kybern.claims.users import users_in
-from kybern.client.objects import ObjectsClient
+from kybern.client.objects import PAGE, ObjectsClient
 from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formatting import printable, several
@@ -50,6 +52,11 @@ from kybern.images import manifests, pull
 from kybern.images.manifests import Blob, PushedImage
 
 Blobs = AsyncGenerator[tuple[Blob, AsyncIterable[bytes]], None]
+# Takes the bulk out of an object, as `Contents.set_aside` does.
+Lighten = Callable[[Stored], Stored]
+
+# Each of these objects may have a megabyte.
+_PAGE_OF_CONTENTS = 16
 
 
 @dataclass
@@ -89,8 +96,8 @@ class _UnusedError(Exception):
 class Origin(Protocol):
     """The interface of an export's source, which `Cluster` and `Saved` implement."""
 
-    async def read_snapshot(self) -> Snapshot:
-        """Read the namespace's objects. This must be called before the other methods."""
+    async def read_snapshot(self, lighten: Lighten) -> Snapshot:
+        """Read the namespace's objects, which may pass through `lighten`. Call this before the other methods."""
         ...
 
     async def check_claim(self, claim: str) -> None:
@@ -121,7 +128,7 @@ class Cluster:
         self._is_kybern = False
         self._objects: list[Stored] = []
 
-    async def read_snapshot(self) -> Snapshot:
+    async def read_snapshot(self, lighten: Lighten = lambda one: one) -> Snapshot:
         """Read the namespace's objects through the API, with the pushed images that they use."""
         api, name = self._api, self._namespace
         if (document := await api.find(resources.NAMESPACES, name)) is None:
@@ -131,7 +138,11 @@ class Cluster:
         snapshot, hidden = Snapshot(f"namespace {document['metadata']['uid']}", namespace, self._objects), []
         for resource in await self._resources(snapshot.notes):
             try:
-                self._objects += (objects.stored(resource, d) for d in await api.documents(resource, name))
+                limit = _PAGE_OF_CONTENTS if resource.qualified in contents.PLURALS else PAGE
+                async for page in api.pages(resource, name, limit=limit):
+                    self._objects += (
+                        lighten(objects.stored(resource, msgspec.json.decode(each))) for each in page.items
+                    )
             except StatusError as error:
                 # A kind that the user may not list is skipped, since the role `edit` reads neither roles nor most
                 # custom resources. But an export without pods, Secrets or claims would be useless.
@@ -250,7 +261,7 @@ class Saved:
         self.backup_ids: dict[str, str] = {}
         self._images = ""
 
-    async def read_snapshot(self) -> Snapshot:
+    async def read_snapshot(self, lighten: Lighten) -> Snapshot:
         """Read the namespace's objects from the backup, and choose a volume backup for each claim."""
         name = self._choice.namespace
         found = await find_backup(self._source, self._choice)

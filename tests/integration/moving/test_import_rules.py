@@ -40,7 +40,7 @@ def write_export(out, *documents, origin="backup 1", **fields):
         "kind": "Namespace",
         "metadata": {"name": "shop", "labels": {LEVEL: "baseline", "team": "a"}},
     }
-    folder.write_manifests(out, [namespace, *documents])
+    folder.write_manifests(out, [namespace, *documents], len(documents) + 1)
     index = folder.Index(id="0" * 16, namespace="shop", origin=origin, time=datetime.now(UTC), complete=True, **fields)
     folder.write_index(out, index)
 

@@ -10,6 +10,7 @@ import json
 from collections.abc import Collection
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -253,3 +254,24 @@ async def test_a_class_without_a_counterpart_or_a_default_is_refused(shop: Site,
         await make(shop.world, STORAGE_CLASSES, {"metadata": {"name": name}, "provisioner": "example.org/disk"})
     with pytest.raises(UserError, match="has no class local"):
         await import_(shop, out / "shop")
+
+
+async def test_an_export_keeps_no_contents_in_memory_and_writes_them_all(shop: Site, out: Path, monkeypatch) -> None:
+    wanted = {f"s{number}": {"data": {"a": base64.b64encode(b"%d" % number * 999).decode()}} for number in range(40)}
+    for name, fields in wanted.items():
+        await shop.world.client.create(resources.SECRETS, {"metadata": {"name": name}, **fields}, "shop")
+    wanted["both"] = {"data": {"text": "ü"}, "binaryData": {"bytes": "AP8="}}
+    wanted["empty"] = {}
+    for name in ("both", "empty"):
+        await shop.world.client.create(resources.CONFIG_MAPS, {"metadata": {"name": name}, **wanted[name]}, "shop")
+    monkeypatch.setattr(namespace_export, "_begin", begin := Mock(wraps=namespace_export._begin))
+
+    await export(shop, out / "shop")
+
+    written = {document["metadata"]["name"]: document for _, document in folder.read_manifests(out / "shop")}
+    for name, fields in wanted.items():
+        assert {key: value for key, value in written[name].items() if key in ("data", "binaryData")} == fields
+    held = begin.call_args.args[1].objects
+    assert len(held) > len(wanted)
+    assert [one for one in held if one.document.keys() & {"data", "binaryData"}] == []
+    assert [path.name for path in out.iterdir()] == ["shop"]

@@ -36,7 +36,9 @@ def write_export(path):
         "template": {"metadata": {"labels": labels}, "spec": pod},
     }
     db = {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"}, "spec": spec}
-    folder.write_manifests(path, [*(new_claim(claim, "1Gi", "local") for claim in (*ROWS, "unused")), db])
+    folder.write_manifests(
+        path, [*(new_claim(claim, "1Gi", "local") for claim in (*ROWS, "unused")), db], len(ROWS) + 2
+    )
     folder.write_index(path, index)
 
 

@@ -36,7 +36,7 @@ class Source:
         namespace = objects.stored(resources.NAMESPACES, {"metadata": {"name": "shop"}})
         self.snapshot = Snapshot("namespace 1", namespace, [*claims, self.web])
 
-    async def read_snapshot(self):
+    async def read_snapshot(self, _lighten):
         return self.snapshot
 
     async def check_claim(self, claim):

@@ -66,7 +66,7 @@ def test_what_an_operator_owns_is_left_out_and_reported_unless_it_has_data() -> 
 def test_no_name_of_an_object_leads_out_of_the_folder(tmp_path: Path) -> None:
     names = ("a:b", "A:b", "x" * 253, "..x\n")
     documents = [{"apiVersion": "v1", "kind": "Role", "metadata": {"name": name}} for name in names]
-    folder.write_manifests(tmp_path, documents)
+    folder.write_manifests(tmp_path, documents, len(documents))
     assert [document for _, document in folder.read_manifests(tmp_path)] == documents
 
 

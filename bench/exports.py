@@ -1,7 +1,7 @@
 """`kybern volume export` against tar through a TLS pipe on the same files; and its memory.
 
 The data is random, in files of 20 MB. Both sides end with a sync, and Kybern's time includes the start of its command.
-They take turns for three rounds to a tar file, and for one round to a folder. The peaks of memory are those of the
+They take turns for five rounds to a tar file, and for five to a folder. The peaks of memory are those of the
 command, the master and the agent, for a tenth of the data, for all of it, and for a tenth and all of some empty files.
 
     python -m bench.exports [--megabytes 2000] [--files 100000]
@@ -26,7 +26,7 @@ from lab.environment import environment
 from lab.host.names import Names
 from lab.progress import Progress
 
-_ROUNDS = 3
+_ROUNDS = 5
 
 
 def _export(lab: Lab, scratch: Path, name: str = "data.tar", memory_as: str = "") -> Cost:
@@ -66,8 +66,10 @@ def _measure_sizes(lab: Lab, scratch: Path, volume: Path, megabytes: int) -> Non
     report("export/command/cpu", statistics.mean(cost.cpu_seconds for cost in costs), "s")
     for (host, daemon), earlier in zip(DAEMONS, before, strict=True):
         report(f"export/{daemon}/cpu", (cpu_seconds(lab, host, daemon) - earlier) / _ROUNDS, "s")
-    report("export/folder/tar", alone := wire.through_pipe(volume, scratch), "s")
-    report("export/folder/kybern", ours := _export(lab, scratch, "data").seconds, "s", ours / alone)
+    rounds = [(wire.through_pipe(volume, scratch), _export(lab, scratch, "data").seconds) for _ in range(_ROUNDS)]
+    alone, ours = map(statistics.median, zip(*rounds, strict=True))
+    report("export/folder/tar", alone, "s")
+    report("export/folder/kybern", ours, "s", ours / alone)
     for file in files:
         file.unlink()
 

@@ -2,7 +2,7 @@
 
 The data is random, in files of 20 MB. Both copies end with a sync. Kybern's time is that of the whole first apply, with
 the start of the command and the inspection of the image. The command, the master and the node share this machine.
-The two copies take turns for three rounds, so the disk needs room for five times the data.
+The two copies take turns for five rounds, so the disk needs room for seven times the data.
 
     python -m bench.moving_in [--megabytes 2000]
 """
@@ -26,7 +26,7 @@ from lab.environment import environment
 from lab.host.names import Names
 from lab.progress import Progress
 
-_MOVE_ROUNDS = 3
+_MOVE_ROUNDS = 5
 _UP = (KYBERN, "compose", "up", "-d")
 _SERVICE = {"image": "kybern/busybox:1", "command": "sleep 900", "restart": "always", "stop_grace_period": "1s"}
 

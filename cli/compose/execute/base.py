@@ -44,8 +44,8 @@ class Context:
     fingerprints: dict[str, str] = field(default_factory=dict)
     # False once a wait for stopping pods has timed out. `RequireStopped` checks it.
     has_stopped: bool = True
-    # False once a node has not restarted a container in time. `RequireRestarted` checks it.
-    has_restarted: bool = True
+    # The pods that their nodes have not restarted in time, for `RequireRestarted`. A wave's copies share the set.
+    not_restarted: set[str] = field(default_factory=set)
 
     @property
     def rollout(self) -> Rollout:

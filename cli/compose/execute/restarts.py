@@ -52,7 +52,8 @@ class Restart(Operation):
             if (pod := await _find(context, name)) is None:
                 continue
             if not await self._restart(context, pod):
-                is_done = context.has_restarted = False
+                is_done = False
+                context.not_restarted.add(name)
             elif pod.ready and name != self.pods[-1] and not await _until(context, name, _is_ready, context.timeout):
                 problem = f"{name} is not healthy {context.timeout:g} s after its restart, so the others keep running"
                 raise UserError(problem, "`kybern compose ps` shows how all services are doing")
@@ -84,7 +85,7 @@ class RequireRestarted(Operation):
         return "the command would fail here if a node has not restarted its container"
 
     async def run(self, context: Context) -> None:
-        if context.has_restarted:
+        if not context.not_restarted:
             return
         services = {name: service for service, names in self.pods.items() for name in names}
         pods = (msgspec.convert(document, Pod) for document in await context.client.labelled("Pod"))

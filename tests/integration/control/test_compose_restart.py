@@ -102,6 +102,17 @@ async def test_a_node_that_does_not_answer_holds_up_no_other_and_keeps_no_reques
     assert "db restarted" not in shop.said
 
 
+async def test_a_restart_of_several_services_at_once_fails_if_their_node_does_not_answer(
+    shop: Shop, monkeypatch
+) -> None:
+    monkeypatch.setattr(restarts, "_MARGIN", 0.5)
+    await shop.apply("restart: always", "  web: {image: b, restart: always}", WAIT)
+    shop.world.agents.down.update(pod.spec.node_name for pod in pods(shop))
+    with pytest.raises(UserError, match=r"not restarted: db-.* web-"):
+        await Lifecycle(shop.client, shop).restart(Scope(), 0)
+    assert not any(map(restart_requests.is_pending, pods(shop)))
+
+
 async def test_suspended_scheduled_tasks_stay_suspended_unless_their_service_was_stopped(shop: Shop) -> None:
     tasks = RESOURCES["CronJob"]
     await shop.apply("restart: always, x-kybern: {schedule: {mail: {at: '0 3 * * *', command: m}}}", options=WAIT)

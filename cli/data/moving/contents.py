@@ -17,6 +17,13 @@ PLURALS = ("secrets", "configmaps")
 _FIELDS = ("data", "binaryData")
 
 
+def without_contents(one: Stored) -> Stored:
+    """Return an object without its contents, if it is a Secret or a ConfigMap."""
+    if one.plural not in PLURALS:
+        return one
+    return Stored(one.key, {name: value for name, value in one.document.items() if name not in _FIELDS})
+
+
 class Contents:
     """The contents that were set aside. `file` is empty at first, and open for reading and writing."""
 
@@ -26,13 +33,13 @@ class Contents:
         self._places: dict[bytes, tuple[int, int]] = {}
 
     def set_aside(self, one: Stored) -> Stored:
-        """Return an object without its contents."""
+        """Write an object's contents to the file, and return the object without them."""
         if one.plural not in PLURALS:
             return one
         text = msgspec.json.encode({name: one.document[name] for name in _FIELDS if name in one.document})
         self._places[one.key] = self._file.seek(0, os.SEEK_END), len(text)
         self._file.write(text)
-        return Stored(one.key, {name: value for name, value in one.document.items() if name not in _FIELDS})
+        return without_contents(one)
 
     def whole(self, one: Stored) -> Stored:
         """Return an object with its contents."""

@@ -23,7 +23,7 @@ from pathlib import Path
 from cli.data.backups.restoring import images as saved_images
 from cli.data.backups.restoring.namespace_plan import stale_warnings
 from cli.data.moving import classes, folder, objects, oci_layout, stopped_workloads
-from cli.data.moving.contents import Contents
+from cli.data.moving.contents import Contents, without_contents
 from cli.data.moving.folder import Archive, Image, Index
 from cli.data.moving.sources import Origin, Snapshot
 from cli.data.volumes import targets
@@ -56,7 +56,8 @@ async def export(
     # The file holds Secrets, so it lies on the disk that the user has chosen for them.
     with tempfile.TemporaryFile(dir=path if is_begun else path.parent) as file:
         contents = Contents(file)
-        snapshot = await origin.read_snapshot(contents.set_aside)
+        # An export that goes on has its manifests already, and its disk may have little room left.
+        snapshot = await origin.read_snapshot(without_contents if is_begun else contents.set_aside)
         own = objects.chosen(snapshot.objects, snapshot.namespace.name)
         if stop is not None:
             stopped_workloads.check(snapshot.objects)

@@ -275,3 +275,17 @@ async def test_an_export_keeps_no_contents_in_memory_and_writes_them_all(shop: S
     assert len(held) > len(wanted)
     assert [one for one in held if one.document.keys() & {"data", "binaryData"}] == []
     assert [path.name for path in out.iterdir()] == ["shop"]
+
+
+async def test_an_export_that_goes_on_needs_no_room_for_the_contents(shop: Site, out: Path, monkeypatch) -> None:
+    secret = {"metadata": {"name": "large"}, "data": {"a": base64.b64encode(bytes(100_000)).decode()}}
+    await shop.world.client.create(resources.SECRETS, secret, "shop")
+    with monkeypatch.context() as interrupted:
+        interrupted.setattr(namespace_export, "_add_volume", Mock(side_effect=ConnectionResetError))
+        with pytest.raises(ConnectionResetError):
+            await export(shop, out / "shop")
+    monkeypatch.setattr(namespace_export, "tempfile", Mock(TemporaryFile=lambda **_: Path("/dev/full").open("r+b")))
+
+    await export(shop, out / "shop")
+
+    assert folder.read_index(out / "shop").complete

@@ -306,7 +306,9 @@ class ActionExecutor:
 
         While another container of the pod runs, a connection that looks closed may be one from which it still reads.
         """
-        pod, namespace = self._pod(), action.sandbox.network_namespace
+        pod = self._pod()
+        # Not that of the action: its sandbox may have died during a pull, and its pid may be another process's by now.
+        namespace = self._node.pleg.network_namespace(pod.uid)
         if not action.attempt or namespace is None or pod.spec.host_network or not like_docker.is_requested(pod):
             return
         if not any(map(is_live, self._node.pleg.seen(pod.uid).containers)):

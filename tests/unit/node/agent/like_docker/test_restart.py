@@ -14,6 +14,7 @@ import pytest
 from kybern import linux
 from kybern.api import resources
 from kybern.api.records.compose import docker_extras, finished_pods, like_docker, restart_requests
+from node.agent.pod.executor import ActionExecutor
 from node.runtime.interface import ContainerRuntimeError, ProcessOptions
 from tests.unit.node.agent.bench import Bench, container, pod, scenario
 
@@ -256,5 +257,26 @@ def test_a_restarted_container_finds_its_ports_free(tmp_path: Path, case: str, t
         node.runtime.finish(node.entry("q")["containerID"].partition("://")[2], 1)
         await node.until(lambda: node.entry("q")["restartCount"] == 1, 400)
         assert len(node.network.forgotten) == times
+
+    scenario(tmp_path, steps)
+
+
+def test_the_network_of_a_sandbox_that_has_died_during_a_start_is_left_alone(tmp_path: Path, monkeypatch) -> None:
+    """Its path has the number of a process, which may be another pod's or the host's by now."""
+
+    async def steps(node: Bench) -> None:
+        await begin(node)
+        await node.running("p")
+        [sandbox] = await node.runtime.sandboxes()
+
+        async def slowly(_: ActionExecutor) -> None:
+            monkeypatch.undo()
+            node.runtime.kill_sandbox(sandbox.id)
+            await asyncio.sleep(30)
+
+        monkeypatch.setattr(ActionExecutor, "_refresh_for_start", slowly)
+        node.runtime.finish(node.entry("p")["containerID"].partition("://")[2], 1)
+        await node.until(lambda: node.entry("p")["restartCount"] >= 1, 400)
+        assert sandbox.network_namespace not in node.network.forgotten
 
     scenario(tmp_path, steps)

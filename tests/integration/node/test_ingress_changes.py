@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kybern.api import resources
+from kybern.api import errors, resources
 from kybern.api.records.ingress.ingress_annotations import NGINX
 from kybern.api.types.ingresses import RESERVED_HOSTS
 from kybern.config.models import Cluster
@@ -210,6 +210,19 @@ async def test_the_first_of_two_certificates_for_a_host_is_shown_after_they_swap
         scene.ingress("b/two", "two.test/", tls=tls("second", "two.test") + tls("first", "two.test"), **ALSO_PLAIN)
         await only_worker(proxy)
         assert await proxy.shown("two.test") == "second"
+
+
+async def test_a_store_that_has_gone_back_may_use_a_revision_for_another_certificate(scene: Scene) -> None:
+    proxy, before = scene.proxy, scene.proxy.client.revision
+    proxy.certificate("a", "old", "old.test", common_name="lost")
+    async with proxy.agent():
+        await only_worker(proxy)
+        assert await proxy.shown("old.test") == "lost"
+        now, proxy.client.revision = proxy.client.revision, before
+        proxy.client.break_watches(errors.expired("the store was restored"))
+        proxy.certificate("a", "old", "old.test", common_name="restored")
+        proxy.client.revision = now
+        await shown(proxy, "old.test", "restored")
 
 
 async def test_a_path_is_never_taken_for_a_command(scene: Scene) -> None:

@@ -36,8 +36,8 @@ class TlsSecrets:
         self._tasks = tasks
         self._changed = changed
         self._watches: dict[Key, tuple[Informer[Secret], asyncio.Task[None]]] = {}
-        # The revision that was checked, and its PEM text or what is wrong with it.
-        self._checked: dict[Key, tuple[int, str, str]] = {}
+        # What was checked, and its PEM text or what is wrong with it. A restored store may use a revision twice.
+        self._checked: dict[Key, tuple[Secret, str, str]] = {}
         # Whether `read` will yet see a change, so that it needs no further round.
         self._is_about_to_read = False
         # Those that did not exist at the last `read`.
@@ -95,9 +95,9 @@ class TlsSecrets:
         self._checked = {secret.key: self._checked[secret.key] for secret in secrets if secret.key in self._checked}
         counts: Counter[str] = Counter()
         pems: dict[Key, str] = {}
-        results: dict[Key, tuple[int, str, str]] = {}
+        results: dict[Key, tuple[Secret, str, str]] = {}
         for secret in secrets:
-            if secret.key in self._checked and self._checked[secret.key][0] == secret.revision:
+            if secret.key in self._checked and self._checked[secret.key][0] == secret:
                 continue
             counts[secret.namespace] += 1
             if counts[secret.namespace] > _CHECKS_PER_ROUND:
@@ -105,9 +105,9 @@ class TlsSecrets:
                 continue
             try:
                 pems[secret.key] = await asyncio.to_thread(key_pair_pem, secret)
-                results[secret.key] = (secret.revision, pems[secret.key], "")
+                results[secret.key] = (secret, pems[secret.key], "")
             except ValueError as error:
-                results[secret.key] = (secret.revision, "", str(error))
+                results[secret.key] = (secret, "", str(error))
         for key, error_text in (await self._refused(pems)).items():
             results[key] = (results[key][0], "", f"HAProxy refuses the certificate in Secret {key}: {error_text}")
         self._checked |= results

@@ -284,8 +284,9 @@ async def test_an_export_that_goes_on_needs_no_room_for_the_contents(shop: Site,
         interrupted.setattr(namespace_export, "_add_volume", Mock(side_effect=ConnectionResetError))
         with pytest.raises(ConnectionResetError):
             await export(shop, out / "shop")
-    monkeypatch.setattr(namespace_export, "tempfile", Mock(TemporaryFile=lambda **_: Path("/dev/full").open("r+b")))
 
-    await export(shop, out / "shop")
+    with Path("/dev/full").open("r+b") as full:  # noqa: ASYNC230
+        monkeypatch.setattr(namespace_export, "tempfile", Mock(TemporaryFile=Mock(return_value=full)))
+        await export(shop, out / "shop")
 
     assert folder.read_index(out / "shop").complete

@@ -92,7 +92,9 @@ class GuardedPodNetwork(PodNetwork):
 
     @override
     async def forget_connections(self, namespace: Path) -> None:
-        closed = ("state", "time-wait", "state", "fin-wait-2")
+        # The last three still have data or a FIN to deliver, as to a slow client. Docker drops those too.
+        states = ("time-wait", "fin-wait-2", "fin-wait-1", "closing", "last-ack")
+        closed = [word for state in states for word in ("state", state)]
         try:
             await run_tool("", "nsenter", f"--net={namespace}", "ss", "--kill", "-tn", *closed, package="iproute2")
         except RoutingError as error:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import ssl
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,12 +28,15 @@ from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import PODS, Resource
 from kybern.claims.users import has_ended
-from kybern.client.kubeconfig import read_access
+from kybern.client.kubeconfig import Access, read_access
 from kybern.client.objects import ObjectsClient
+from kybern.client.rest import context_of
 from kybern.document import Document
 from kybern.rpc.agents import AgentDialer
+from tests.hurried_time import hurried
 from tests.integration.control.served import ServedWorld, serving
 from tests.integration.rest.serving import serve
+from tests.waiting import DEFAULT_INTERVAL
 
 
 class NoAgents(AgentDialer):
@@ -94,6 +99,7 @@ class Shop:
                 await self.world.client.patch(
                     PODS, pod["metadata"]["name"], {"status": status}, "shop", subresource="status"
                 )
+            await asyncio.sleep(DEFAULT_INTERVAL)
         return job
 
     def read(self, resource: Resource, name: str) -> Document:
@@ -112,15 +118,25 @@ async def fill_with_nothing(client, converted, copy, *_):
     return []
 
 
+def context_with_cheap_keys(access: Access) -> ssl.SSLContext:
+    """OpenSSL's post-quantum key would double the cost of a handshake, and each test makes dozens of them."""
+    context = context_of(access)
+    context.set_ecdh_curve("prime256v1")
+    return context
+
+
 @contextlib.asynccontextmanager
 async def open_shop(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
     """The project, before its first apply, on a computer without Docker."""
     monkeypatch.setenv("PATH", str(folder))
-    async with (
-        serving(1) as world,
-        # An update asks for a backup once a claim is bound, and would wait for ever without an answer.
-        world.reign("m1", dialer=NoAgents()),
-        serve(world.server.handlers, world.server.authenticator, folder) as served,
-        ObjectsClient(read_access([served.kubeconfig()]), max_requests=MAX_PARALLEL_REQUESTS) as client,
-    ):
-        yield Shop(world, ProjectClient(client, "shop", "shop"), folder, served.kubeconfig())
+    monkeypatch.setattr("kybern.client.rest.context_of", context_with_cheap_keys)
+    # Otherwise these tests would spend four fifths of their time waiting for the fake pods.
+    with hurried():
+        async with (
+            serving(1) as world,
+            # An update asks for a backup once a claim is bound, and would wait for ever without an answer.
+            world.reign("m1", dialer=NoAgents()),
+            serve(world.server.handlers, world.server.authenticator, folder) as served,
+            ObjectsClient(read_access([served.kubeconfig()]), max_requests=MAX_PARALLEL_REQUESTS) as client,
+        ):
+            yield Shop(world, ProjectClient(client, "shop", "shop"), folder, served.kubeconfig())

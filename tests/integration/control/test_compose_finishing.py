@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from kybern.api.records.compose import finished_pods
 from kybern.api.resources import PODS
 from kybern.document import Document
 from tests.integration.control.compose_shop import Shop, open_shop
+from tests.waiting import DEFAULT_INTERVAL
 
 SERVER = "expose: [80]"
 
@@ -44,8 +46,9 @@ async def finish(shop: Shop) -> None:
         for pod in await shop.client.all("Pod", f"{naming.SERVICE}=db"):
             if pod["status"].get("phase") == "Running" and pod["status"].get("reason") != finished_pods.FINISHED:
                 await shop.world.client.patch(PODS, pod["metadata"]["name"], status, "shop", subresource="status")
-    while await shop.client.all("Pod", f"{naming.SERVICE}=db"):
-        pass
+        await asyncio.sleep(DEFAULT_INTERVAL)
+    while await shop.client.all("Pod", f"{naming.SERVICE}=db"):  # noqa: ASYNC110
+        await asyncio.sleep(DEFAULT_INTERVAL)
 
 
 async def test_each_up_runs_the_tasks_and_a_rollback_does_not(shop):

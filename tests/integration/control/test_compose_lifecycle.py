@@ -23,6 +23,7 @@ from cli.compose.verbs.lifecycle import Lifecycle, Scope
 from cli.compose.verbs.up import Applier, ApplyOptions
 from cli.util.compose_logs import ServicePrinter, stay
 from tests.integration.control.compose_shop import Shop, open_shop
+from tests.waiting import eventually_async
 
 WEB = "  web: {image: b, stop_grace_period: 1s, depends_on: [db], deploy: {replicas: %d}}\n"
 
@@ -61,8 +62,7 @@ async def test_down_ends_dependents_first_and_keeps_the_choices_of_hosts(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await shop.apply("expose: [80]", WEB % 1, https=HttpsChoices((Site("db", "shop.example"),)))
-    while not await shop.client.all("Pod", f"{naming.SERVICE}=web"):
-        await shop.client.owned()
+    await eventually_async(lambda: shop.client.all("Pod", f"{naming.SERVICE}=web"))
     delete, pods_of_web = ProjectClient.delete, {}
 
     async def watched(client: ProjectClient, name: tuple[str, str], *more: Any) -> None:
@@ -186,8 +186,10 @@ async def test_stop_ends_a_running_task_and_down_the_commands_of_a_service(shop:
     async def one_offs() -> list[str]:
         return [each["metadata"]["name"] for each in await shop.client.all("Pod", naming.ONE_OFF)]
 
-    while len(await one_offs()) < 2:
-        await shop.client.owned()
+    async def both_exist() -> bool:
+        return len(await one_offs()) >= 2
+
+    await eventually_async(both_exist)
     await Lifecycle(shop.client, shop).stop(Scope(["db"]))
     assert await one_offs() == ["run"]
     assert not shop.has(RESOURCES["Job"], "tonight")

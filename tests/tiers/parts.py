@@ -51,7 +51,7 @@ _CLUSTER = {
     "cluster": ["tests/lab/cluster/test_kubectl.py", "tests/lab/cluster/test_faults.py"],
     "outcomes": ["tests/fault/outcomes"],
 }
-# These mostly wait for fake pods, so two halves run side by side.
+# In two halves, because short parts keep both cores busy to the end of a run.
 _COMPOSE = sorted(str(file.relative_to(ROOT)) for file in ROOT.glob("tests/integration/control/test_compose_*.py"))
 _INTEGRATION = {
     "compose-1": _COMPOSE[::2],
@@ -81,10 +81,10 @@ _SLOW = {
 }
 # The slow parts that CI runs for every change.
 _CORE = ("guides", "tutorial", "upgrades", "volume-backups", "browser")
-# The parts that mostly wait begin early, so that no core is idle at the end.
+# The parts that mostly wait begin first, and the others follow from long to short, so that no core is idle at the end.
 _QUICK_ORDER = (
-    *("compose-1", "compose-2", "unit-kybern", "unit-node", "cluster", "outcomes", "store", "integration"),
-    *("control-plane", "unit", "property"),
+    *("integration", "store", "cluster", "outcomes"),
+    *("control-plane", "property", "unit", "compose-1", "compose-2", "unit-kybern", "unit-node"),
 )
 _PATHS = _UNIT | _CLUSTER | _INTEGRATION | _SLOW
 # Sets have the same order in every run, so that tests on virtual time are repeatable.

@@ -1,6 +1,7 @@
 """The protocol under every order of steps and faults; and that the checker notices a rule that is missing."""
 
 import dataclasses
+import functools
 
 import pytest
 from msgspec.structs import replace
@@ -62,6 +63,13 @@ def trusts_a_restored_failure(record, node, copy, facts):
     return protocol.decide(replace(record, generations=()), node, copy, facts) if is_repeated else step
 
 
+@functools.cache
+def states_with_every_rule(order, restore, min_copies):
+    """Two rules close windows of the same faults, and that search takes seconds."""
+    # Checking the recovery would double the time of the longest searches.
+    return Checker(min_copies=min_copies, order=order, recovery=len(order) < 4).run(len(order), restore=restore)
+
+
 @pytest.mark.parametrize(
     ("careless", "order", "restore", "min_copies"),
     [
@@ -78,9 +86,7 @@ def trusts_a_restored_failure(record, node, copy, facts):
 def test_a_window_is_open_without_its_rule_and_closed_with_it(careless, order, restore, min_copies):
     with pytest.raises(AssertionError, match=LOSS):
         Checker(min_copies=min_copies, decide=careless, order=order, recovery=False).run(len(order), restore=restore)
-    # Checking the recovery would double the time of the longest searches.
-    checker = Checker(min_copies=min_copies, order=order, recovery=len(order) < 4)
-    assert checker.run(len(order), restore=restore) > 1000
+    assert states_with_every_rule(tuple(order), restore, min_copies) > 1000
 
 
 def test_a_connection_confirms_no_record_while_the_other_copy_may_serve():

@@ -17,11 +17,16 @@ def test_good(): pass
 """
 
 
+def lies_in(file, paths):
+    # `Path.is_relative_to` would take seconds for all files and parts.
+    return f"{file}/".startswith(tuple(f"{path}/" for path in paths))
+
+
 def runs(part, file, *, slow):
     paths = [word for word in part.command if word.startswith("tests")]
     ignored = [word.removeprefix("--ignore=") for word in part.command if word.startswith("--ignore=")]
     deselected = ("not slow and not long" if slow else "slow") in part.command
-    return any(map(file.is_relative_to, paths)) and not any(map(file.is_relative_to, ignored)) and not deselected
+    return lies_in(file, paths) and not lies_in(file, ignored) and not deselected
 
 
 @pytest.mark.parametrize("slow", [False, True])

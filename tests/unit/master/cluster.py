@@ -81,16 +81,19 @@ class Agents:
                 await self._sync_pod(pod)
 
     async def _renew(self, node: Node) -> None:
+        last = self._renewed.get(node.name)
+        is_due = last is None or self.clock.monotonic() - last >= self.renew
+        if node.ready and not is_due:
+            return
         now = self.clock.now()
         renewal = {"spec": {"holderIdentity": node.name, "leaseDurationSeconds": 8, "renewTime": rfc3339_micro(now)}}
-        last = self._renewed.get(node.name)
         if last is None:
             lease = {"metadata": {"name": node.name}, **renewal}
             with contextlib.suppress(StatusError):
                 await self.client.create(resources.LEASES, lease, LEASES)
-        elif self.clock.monotonic() - last >= self.renew:
+        elif is_due:
             await self.client.patch(resources.LEASES, node.name, renewal, LEASES)
-        if last is None or self.clock.monotonic() - last >= self.renew:
+        if is_due:
             self._renewed[node.name] = self.clock.monotonic()
         if not node.ready:
             ready = {"type": "Ready", "status": "True", "reason": "KubeletReady", "lastHeartbeatTime": rfc3339(now)}

@@ -411,8 +411,8 @@ async def test_a_destructive_request_from_an_earlier_epoch_is_not_carried_out(ri
 @with_database
 async def test_scheduled_checks_read_one_share_after_the_other_and_a_request_reads_all(rig):
     await rig.run("backup")
-    configure(rig, check_schedule="@every 1h")
-    await asyncio.sleep(14.5 * 3600)
+    configure(rig, check_schedule="@every 5m")
+    await asyncio.sleep(14.5 * 300)
     await ask(rig, "check", NAMESPACE)
     shares = [step.share for step in rig.steps(Step.CHECK) if step.repository.location.endswith(NAMESPACE)]
     assert shares == [*(f"{n}/13" for n in range(1, 14)), "1/13", ""]
@@ -430,6 +430,8 @@ async def test_a_check_whose_downloads_fail_finds_no_damage_and_waits_a_day(rig,
 
     monkeypatch.setattr(FakeRepository, "do", refuse)
     configure(rig, check_schedule="@every 1h")
+    # The nodes' heartbeats are most of the work of these hours.
+    rig.agents.renew = 6
     await asyncio.sleep(6 * 3600)
     assert len([step for step in rig.steps(Step.CHECK) if step.repository.location.endswith(NAMESPACE)]) == 1
     assert not (await rig.run("backup")).warnings

@@ -30,6 +30,8 @@ class Host:
     def __init__(self, network: Network, number: int, peer: Peer, key: pathlib.Path) -> None:
         self.network, self.number, self.peer = network, number, peer
         self.plans: dict[str, Plan] = {}
+        # The public keys of WireGuard's peers.
+        self._remotes: set[object] = set()
         # What an earlier agent has left in the kernel.
         self.left: dict[IPv4Network, Installed] = {}
         self.history: list[tuple[str, str]] = []
@@ -63,6 +65,7 @@ class Host:
     async def configure(self, pods: IPv4Network, plans: Sequence[Plan]) -> None:
         before = {name: self.path(name) for name in self.plans}
         self.plans = {plan.peer.name: plan for plan in plans}
+        self._remotes = {remote.key for remote in remotes_of(plans)}
         self.history += [
             (name, self.path(name)) for name in self.plans if before.get(name) not in (None, self.path(name))
         ]
@@ -74,7 +77,7 @@ class Host:
 
     def is_open(self, kind: Kind, other: Host) -> bool:
         if kind is Kind.WIREGUARD:
-            return any(remote.key == other.peer.key for remote in remotes_of([*self.plans.values()]))
+            return other.peer.key in self._remotes
         return kind is Kind.ROUTE or any(plan.needs(kind) for plan in self.plans.values())
 
     def listen(self, on_payload: Callable[[bytes], None]) -> None:

@@ -324,3 +324,15 @@ async def test_the_oldest_replaced_workers_end_when_they_take_too_much_memory(
         await eventually_async(lambda: [worker in proxy.workers() for worker in workers] == kept, "only those stay")
         for writer in writers:
             writer.transport.abort()
+
+
+async def test_a_certificate_for_another_name_does_not_hide_the_right_one(scene: Scene) -> None:
+    proxy = scene.proxy
+    proxy.certificate("a", "wrong", "other.test", common_name="wrong")
+    scene.ingress("a/older", "both.test/old", tls=tls("wrong", "both.test"), **ALSO_PLAIN)
+    async with proxy.agent():
+        await only_worker(proxy)
+        assert await proxy.shown("both.test") == "wrong"
+        proxy.certificate("a", "right", "both.test", common_name="right")
+        scene.ingress("a/younger", "both.test/", tls=tls("right", "both.test"), **ALSO_PLAIN)
+        await shown(proxy, "both.test", "right")

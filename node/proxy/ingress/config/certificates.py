@@ -52,6 +52,10 @@ def compile_certificates(
         holders.setdefault(claim.host, claim)
         if secrets.get(claim.secret):
             hosts[claim.secret][claim.host] = None
+    for secret, host in list(_hiding(hosts, secrets)):
+        del hosts[secret][host]
+        if not hosts[secret]:
+            del hosts[secret]
     certified = {host for names in hosts.values() for host in names}
     exclusions, under = _exclusions(holders), defaultdict(list)
     for host in sorted(host for host in certified if not host.startswith("*")):
@@ -73,6 +77,19 @@ def compile_certificates(
             if (words := _wildcard_words(holders[name], exclusions[name], problems)) is not None:
                 lines.append(" ".join([file, *words]))
     return files, lines, certified
+
+
+def _hiding(hosts: Mapping[Key, Iterable[str]], secrets: Mapping[Key, str]) -> Iterator[tuple[Key, str]]:
+    """Yield each Secret with a host that it does not cover, and that another Secret of its namespace does."""
+    named: dict[tuple[str, str], list[Key]] = defaultdict(list)
+    for secret, names in hosts.items():
+        for host in names:
+            named[secret.namespace, host].append(secret)
+    for (_, host), rivals in named.items():
+        if len(rivals) > 1:
+            covering = {host, f"*.{host.partition('.')[2]}"}
+            wrong = [secret for secret in rivals if covering.isdisjoint(certificate_names(secrets[secret]))]
+            yield from ((secret, host) for secret in wrong if len(wrong) < len(rivals))
 
 
 def _expand(

@@ -389,9 +389,9 @@ def _start(facts: PodFacts, sandbox: Sandbox, spec: ContainerSpec) -> StartConta
     latest = facts.latest(spec.name)
     spec = replaced(spec, resources=allocated(facts, spec))
     if latest is not None:
-        # A new sandbox resets the back-off: losing the old one was not the container's fault.
-        wait = next_backoff(latest) if latest.sandbox_id == sandbox.id else 0.0
         is_requested = latest.labels.get(STOPPED_LABEL) == STOPPED_ON_REQUEST
+        # A new sandbox and a user's request reset the back-off, because neither is the container's fault.
+        wait = next_backoff(latest) if latest.sandbox_id == sandbox.id and not is_requested else 0.0
         commanded = latest.attempt + 1 if is_requested else commanded_attempt(latest)
         excused = commanded if is_requested else excused_attempts(latest)
         excused += 1 if latest.sandbox_id != sandbox.id and not is_requested else 0

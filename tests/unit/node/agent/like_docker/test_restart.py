@@ -280,3 +280,15 @@ def test_the_network_of_a_sandbox_that_has_died_during_a_start_is_left_alone(tmp
         assert sandbox.network_namespace not in node.network.forgotten
 
     scenario(tmp_path, steps)
+
+
+def test_a_requested_restart_does_not_count_as_a_crash(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        await begin(node)
+        await request(node)
+        await files_after(node, 1)
+        node.runtime.finish(current_id(node), 1)
+        async with asyncio.timeout(5):
+            await files_after(node, 2)
+
+    scenario(tmp_path, steps)

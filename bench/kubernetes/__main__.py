@@ -54,6 +54,7 @@ PODS = "/api/v1/namespaces/default/pods"
 GROUPS = (("idle", "disk", "writes", "reads", "lists", "custom", "delete"), ("nodes", "rollout", "restart"))
 ONLY_IF_NAMED = ("delete", "restart")
 NODES_PER_PROCESS, REPLICAS = 1000, 100
+_SETTLING_SECONDS = 45
 # Seconds between two reports of a long rollout.
 PROGRESS_INTERVAL = 60
 # With their default Leases they exit in the middle of the rollout on two cores, and there would be nothing to compare.
@@ -102,8 +103,8 @@ async def idle(plane: Plane, options: Options) -> None:
 
 async def disk(plane: Plane, options: Options) -> None:
     """What an empty control plane writes."""
-    if "idle" not in options.parts:
-        await asyncio.sleep(options.seconds)
+    # The store writes a snapshot within half a minute of its first start, which is not part of an idle day.
+    await asyncio.sleep(_SETTLING_SECONDS)
     await plane.idle_disk("idle", options.disk_seconds)
 
 

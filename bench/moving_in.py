@@ -27,7 +27,6 @@ from lab.host.names import Names
 from lab.progress import Progress
 
 _MOVE_ROUNDS = 5
-_UP = (KYBERN, "compose", "up", "-d")
 _SERVICE = {"image": "kybern/busybox:1", "command": "sleep 900", "restart": "always", "stop_grace_period": "1s"}
 
 
@@ -39,14 +38,15 @@ def run(lab: Lab, folder: Path, *command: str) -> Cost:
 
 def _move_once(lab: Lab, data: Path, project: str) -> tuple[float, Cost, list[float]]:
     """The seconds of tar, the cost of a new project's apply, and the CPU seconds of each daemon during that apply."""
+    up = (KYBERN, "compose", f"--project-name={project}", "up", "-d")
     os.sync()
     alone = wire.through_pipe(data, data.parents[1])
     os.sync()
     before = [cpu_seconds(lab, *daemon) for daemon in DAEMONS]
-    ours = run(lab, data.parent, *_UP, f"--project-name={project}")
+    ours = run(lab, data.parent, *up)
     spent = [cpu_seconds(lab, *daemon) - cpu for daemon, cpu in zip(DAEMONS, before, strict=True)]
     # The start of the service must not slow the next round's tar down.
-    run(lab, data.parent, *_UP, f"--project-name={project}", "--wait")
+    run(lab, data.parent, *up, "--wait")
     return alone, ours, spent
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import select
 import socket
 from contextlib import ExitStack
 from functools import partial
@@ -16,6 +17,7 @@ from tests.unit.node.proxy.objects import endpoint, service_document, slice_docu
 
 API = "10.96.0.1"
 LOST = "somebody else"
+TCP_CLOSE = 7
 
 
 @pytest.mark.parametrize("in_pod", [True, False])
@@ -208,6 +210,12 @@ def test_a_service_without_endpoints_refuses_at_once(services: Services, network
     services.put("web", WEB, ["a"], node_port=30086, states={"a": {"ready": False}})
     for client, address, port in clients:
         assert _refuses(client, address, port)
+    # The proxy would spin on an attempt that has an error, and yet goes on.
+    with network.nodes[0].ns.socket(socket.SOCK_STREAM) as attempt:
+        attempt.setblocking(False)
+        attempt.connect_ex((WEB, 80))
+        select.select([], [attempt], [], 5)
+        assert attempt.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == TCP_CLOSE
     services.put("web", WEB, ["a"], node_port=30086)
     for client, address, port in clients:
         reach(client, address, port)

@@ -106,12 +106,8 @@ def base_rules(settings: NetworkSettings, nodes: Iterable[Address]) -> RulesetFr
             *refused,
             *((f"ip daddr {{ {pool} }} meta l4proto != icmp {_REFUSE}",) if pool else ()),
         ),
-        "filter-output": (
-            *refused,
-            f"ip daddr {services} fib daddr type != local meta l4proto tcp reject with tcp reset",
-            f"ip daddr {services} fib daddr type != local {_REFUSE}",
-        ),
-        "refuse": ("reject",),
+        "filter-output": (*refused, f"ip daddr {services} fib daddr type != local {_REFUSE}"),
+        "refuse": ("meta l4proto tcp reject with tcp reset", "reject"),
     }
     return RulesetFragment(_SETS, chains, frozenset(Element("nodes", str(address)) for address in nodes))
 

@@ -174,6 +174,8 @@ async def test_crashes_during_changes_lose_nothing(growing: Growing) -> None:
     for name in ("s2", "s3"):
         await growing.join(name)
         await growing.until_votes(name)
+    # The leader lists a promotion before the others have it, and two voters do not survive the loss of one.
+    await growing.ok("put", "promoted", "yes")
     client = EtcdClient(list(growing.clients.values()), growing.certificates.master(), timeout=30)
     written: list[bytes] = []
     resting = False

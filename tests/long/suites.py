@@ -480,7 +480,7 @@ SUITES = (
     ),
     Suite(
         "stock-upgrade",
-        "the same on a machine that version 0.5.0 has set up, after `cluster upgrade`",
+        "the same on a machine that the last release has set up, after `cluster upgrade`",
         full="python -m tests.vm.stock --upgraded",
         purposes=(*_LAB_WITH_TOOLS, "vm"),
     ),

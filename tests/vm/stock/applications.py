@@ -1,6 +1,6 @@
 """Real applications on a fresh Debian 13: the tutorial's guest book, and PostgreSQL and nginx under `restricted`.
 
-They go through an update, a backup, a restore and a reboot. The second story begins with version 0.5.0 and upgrades it.
+They go through an update, a backup, a restore and a reboot. The second story begins with the last release and upgrades it.
 """
 
 from __future__ import annotations
@@ -78,26 +78,18 @@ def no_container_has_crashed(machine: Machine) -> None:
     assert set(counts.split()) == {"0"}, counts
 
 
-def the_last_release_denies_their_signals(machine: Machine) -> None:
-    assert steps.oci_runtimes(machine) == {"crun"}
-    assert "Permission denied" in machine.try_outside(_RELOAD_NGINX).stderr
-    assert any("//&crun" in line for line in _denials(machine))
-
-
-def cluster_upgrade_keeps_containers_and_prints_the_note(machine: Machine) -> None:
+def cluster_upgrade_keeps_the_containers(machine: Machine) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         steps.install_client(machine, packages.build(packages.checkout(Path(scratch))))
     containers = "ctr --namespace k8s.io tasks list | grep RUNNING | sort"
     before = machine(containers)
     machine.set_clock()
-    output = machine.outside("kybern cluster upgrade 2>&1")
-    print(output)
-    assert "such as Debian 13 (vm)" in " ".join(output.split())
+    print(machine.outside("kybern cluster upgrade 2>&1"))
     assert machine("kybern --version") == machine.outside("kybern --version")
     assert machine(containers) == before
 
 
-def a_crashed_container_moves_to_runc_by_itself(machine: Machine) -> None:
+def a_container_of_the_last_release_restarts_after_a_crash(machine: Machine) -> None:
     pod = f"{_HARDENED} get pods --selector app=nginx --output"
     uid = machine.outside(f"{pod} jsonpath={{..metadata.uid}}")
     machine("pkill --signal KILL --exact nginx")
@@ -106,15 +98,7 @@ def a_crashed_container_moves_to_runc_by_itself(machine: Machine) -> None:
     _check_that_nginx_reloads(machine)
 
 
-def postgresql_is_restarted_as_the_note_says(machine: Machine) -> None:
-    """The denials up to here are those of containers that the last release has started."""
-    machine.outside(f"{_HARDENED} rollout restart statefulset/postgres")
-    _wait_for_hardened_applications(machine)
-    (machine.folder / "earlier-denials").write_text("\n".join(_denials(machine)))
-
-
 def rows_are_written(machine: Machine) -> None:
-    """Under the last release's crun, PostgreSQL may not get that far."""
     machine.wait_outside(_psql("SELECT 1"))
     _insert_rows(machine, 1, _FIRST_ROWS)
 
@@ -168,17 +152,10 @@ def the_applications_work_after_the_reboot(machine: Machine) -> None:
 
 
 def apparmor_has_denied_nothing(machine: Machine) -> None:
-    earlier_denials = machine.folder / "earlier-denials"
-    excused = earlier_denials.read_text().splitlines() if earlier_denials.exists() else []
-    denials = [line for line in _denials(machine) if line not in excused]
-    assert not denials, denials
-
-
-def _denials(machine: Machine) -> list[str]:
-    """AppArmor's denials during all boots."""
+    """The journal has the lines of all boots."""
     lines = machine("journalctl --output cat _TRANSPORT=kernel + _TRANSPORT=audit | grep apparmor=").splitlines()
     assert any("profile_load" in line for line in lines)
-    return [line for line in lines if "DENIED" in line]
+    assert [line for line in lines if "DENIED" in line] == []
 
 
 def _wait_for_hardened_applications(machine: Machine) -> None:
@@ -209,9 +186,10 @@ _DEPLOY = (
     images_are_pushed,
     the_guest_book_gets_https_and_an_entry,
     hardened_applications_start,
+    rows_are_written,
+    no_container_has_crashed,
 )
 _OPERATE = (
-    rows_are_written,
     hardened_containers_can_send_signals,
     all_applications_are_updated,
     a_backup_is_made,
@@ -226,7 +204,6 @@ APPLICATIONS: tuple[steps.Step, ...] = (
     steps.the_machine_is_stock,
     steps.cluster_up,
     *_DEPLOY,
-    no_container_has_crashed,
     *_OPERATE,
 )
 UPGRADED: tuple[steps.Step, ...] = (
@@ -234,9 +211,7 @@ UPGRADED: tuple[steps.Step, ...] = (
     steps.the_machine_is_stock,
     steps.cluster_up,
     *_DEPLOY,
-    the_last_release_denies_their_signals,
-    cluster_upgrade_keeps_containers_and_prints_the_note,
-    a_crashed_container_moves_to_runc_by_itself,
-    postgresql_is_restarted_as_the_note_says,
+    cluster_upgrade_keeps_the_containers,
+    a_container_of_the_last_release_restarts_after_a_crash,
     *_OPERATE,
 )

@@ -13,7 +13,7 @@ import subprocess
 import time
 from pathlib import Path
 
-RELEASE = "0.6.0"
+RELEASE = "0.7.0"
 # The oldest release with which this one works together, and from which it upgrades.
 PREVIOUS_RELEASE = "0.6.0"
 PREVIOUS_COMMIT = "1821643e"
@@ -26,14 +26,14 @@ _PROGRAM = (*_PACKAGES, "proto", "deploy", "constraints.txt", "pyproject.toml", 
 
 @functools.cache
 def version() -> str:
-    """Such as `0.6.0+g1a2b3c4d5e.20260131180000`; see `build_of`."""
+    """Such as `0.7.0+g1a2b3c4d5e.20260131180000`; see `build_of`."""
     package = Path(__file__).parent
     stamp = package / BUILD_FILE
     return f"{RELEASE}+{stamp.read_text(encoding='ascii').strip() if stamp.exists() else build_of(package.parent)}"
 
 
 def git_version(kubernetes: str) -> str:
-    """The version as Kubernetes' components report theirs, such as `v1.37.0+kybern.0.6.0.g1a2b3c4d5e`."""
+    """The version as Kubernetes' components report theirs, such as `v1.37.0+kybern.0.7.0.g1a2b3c4d5e`."""
     return f"v{kubernetes}+kybern.{version().replace('+', '.')}"
 
 

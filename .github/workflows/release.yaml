@@ -1,4 +1,4 @@
-# Publishes the files of `make release` for a tag such as v0.6.0 (CONTRIBUTING.md).
+# Publishes the files of `make release` for a tag such as v0.7.0 (CONTRIBUTING.md).
 name: Release
 
 on:

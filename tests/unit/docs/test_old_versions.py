@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 
+from kybern.version import RELEASE
 from tests.manual import ROOT
 
 _DOCS = ROOT / "docs"
-_RELEASES = re.findall(r"^## (\d+\.\d+\.\d+)", (_DOCS / "changelog.md").read_text(encoding="utf-8"), re.MULTILINE)
+_SECTIONS = re.findall(r"^## (\d+\.\d+\.\d+)", (_DOCS / "changelog.md").read_text(encoding="utf-8"), re.MULTILINE)
+_RELEASES = [release for release in _SECTIONS if release != RELEASE]
 # With a `+` and its build, a version is the output of a command in an example.
 _OLD_VERSION = re.compile(
     rf"(?<![\d.])(?:{'|'.join(map(re.escape, _RELEASES))})(?![\d/+]|\.\d)"

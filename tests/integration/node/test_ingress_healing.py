@@ -15,6 +15,8 @@ from kybern.command import run_async
 from tests.integration.node.ingress_proxy import Proxy, proxy_in, until
 from tests.waiting import eventually_async
 
+needs_mounts = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")
+
 
 @pytest.fixture
 async def proxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Proxy]:
@@ -110,18 +112,50 @@ async def test_what_the_next_agent_needs_to_find_haproxy_comes_back(proxy: Proxy
         assert main_process(proxy) == main
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")
-async def test_a_proxy_that_ends_on_a_full_disk_is_started_again(tmp_path: Path) -> None:
+@pytest.fixture
+async def on_small_disk(tmp_path: Path) -> AsyncIterator[Proxy]:
     await run_async(["mount", "-t", "tmpfs", "-o", "size=4m", "none", tmp_path], timeout=30)
     try:
         async with proxy_in(tmp_path / "ingress") as proxy:
             proxy.ingress("a/web", "a.test/")
-            async with proxy.agent():
-                worker = await settled_worker(proxy)
-                with pytest.raises(OSError, match="No space"):
-                    (tmp_path / "filler").write_bytes(bytes(4 << 20))
-                for pid in (main_process(proxy), worker):
-                    os.kill(pid, signal.SIGKILL)
-                await answers_again(proxy)
+            yield proxy
     finally:
         await run_async(["umount", "--lazy", tmp_path], timeout=30)
+
+
+def fill_disk(proxy: Proxy) -> None:
+    with pytest.raises(OSError, match="No space"), (proxy.folder.parent / "filler").open("ab") as filler:
+        filler.write(bytes(4 << 20))
+
+
+@needs_mounts
+async def test_a_proxy_that_ends_on_a_full_disk_is_started_again(on_small_disk: Proxy) -> None:
+    proxy = on_small_disk
+    async with proxy.agent():
+        worker = await settled_worker(proxy)
+        fill_disk(proxy)
+        for pid in (main_process(proxy), worker):
+            os.kill(pid, signal.SIGKILL)
+        await answers_again(proxy)
+
+
+@needs_mounts
+async def test_a_proxy_takes_changes_on_a_disk_that_stays_full(on_small_disk: Proxy) -> None:
+    proxy = on_small_disk
+    async with proxy.agent():
+        await settled_worker(proxy)
+        for _ in range(3):
+            fill_disk(proxy)
+            await proxy.settle()
+
+
+@needs_mounts
+async def test_an_agent_that_starts_on_a_full_disk_takes_the_running_proxy_over(on_small_disk: Proxy) -> None:
+    proxy = on_small_disk
+    async with proxy.agent():
+        await settled_worker(proxy)
+    fill_disk(proxy)
+    proxy.ingress("b/web", "b.test/")
+    async with proxy.agent():
+        await proxy.settle()
+        assert await proxy.answers("a.test/", "b.test/") == ["a", "b"]

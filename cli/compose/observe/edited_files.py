@@ -35,8 +35,8 @@ async def edited_paths(client: ProjectClient, project: Project, service: str) ->
         if old[1].startswith(COPY_PREFIX):
             return without_attributes(old[1]) != without_attributes(new[1])
         if old[0] == CLAIM:
-            folder = converted.folders.get(old[1])
-            return folder is not None and await folder_changes.has_edits(folder, folder_changes.recorded(state, old[1]))
+            folder, sent = converted.folders.get(old[1]), folder_changes.recorded(state, old[1])
+            return folder is not None and await folder_changes.has_edits(client, old[1], folder, sent)
         stored, fresh = state.owned.get(old), contents.get(old)
         return bool(stored and fresh and any(stored.get(key) != fresh.get(key) for key in ("data", "binaryData")))
 

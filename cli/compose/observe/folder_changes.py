@@ -146,7 +146,8 @@ async def plan_updates(
             text = f"changes to {folder.shown} on this computer do not reach the volume {claim}: {reason}"
             sent_now = await _baseline(folder, sent, is_new=is_new) if folder.choice == Kind.DATA else sent
             update = Update(claim, folder.path, sent_now if folder.choice == Kind.DATA or not is_new else None)
-            if not is_new and _starts_afresh(claim, converted, state) and await has_edits(folder, sent_now):
+            starts_afresh = not is_new and _starts_afresh(claim, converted, state)
+            if starts_afresh and await has_edits(client, claim, folder, sent_now):
                 way_out = f"--mount {folder.shown}={FOLLOW} sends them, and --mount {folder.shown}=data goes on without"
                 text = f"{text}. A new volume would be set up with the old files. {way_out}"
                 notes.append(Note("", "volumes", text, Weight.BLOCKS))
@@ -192,13 +193,24 @@ def _starts_afresh(claim: str, converted: ConvertedProject, state: State) -> boo
     return any(claim in own and not all(one.startswith(COPY_PREFIX) for one in own - state.filled) for own in mounted)
 
 
-async def has_edits(folder: DataFolder, sent: Sent | None) -> bool:
-    """Return whether a folder that its claim follows has files that were added or changed since the last deploy."""
-    with suppress(NotFollowingError, OSError):
-        if sent is not None and sent.checkout:
-            local = await asyncio.to_thread(_read, folder.path, sent.files)
-            return not _digests(local).items() <= _digests(sent.files).items()
-    return False
+async def has_edits(client: ProjectClient, claim: str, folder: DataFolder, sent: Sent | None) -> bool:
+    """Return whether a folder that its claim follows has new or changed files that the claim does not have yet."""
+    if sent is None or not sent.checkout:
+        return False
+    try:
+        local = await asyncio.to_thread(_read, folder.path, sent.files)
+    except (NotFollowingError, OSError):
+        return False
+    if edited := _digests(local).items() - _digests(sent.files).items():
+        # `compose cp` changes a file in the claim, and not the record.
+        with suppress(StatusError):
+            edited -= (await _stored_digests(client, claim)).items()
+    return bool(edited)
+
+
+async def _stored_digests(client: ProjectClient, claim: str) -> dict[str, str]:
+    digests: dict[str, str] = await client.api.get(FILES_PATH, {"namespace": client.namespace, "claim": claim})
+    return digests
 
 
 async def _plan(
@@ -211,7 +223,7 @@ async def _plan(
         if is_new and await asyncio.to_thread(_has_files, folder.path):
             text = f"with --no-data, the volume {claim} starts without the files of {folder.shown}; {advice}"
             return Update(claim, folder.path, None), [text]
-        if not is_new and folder.choice != Kind.DATA and await has_edits(folder, sent):
+        if not is_new and folder.choice != Kind.DATA and await has_edits(client, claim, folder, sent):
             raise NotFollowingError(f"--no-data holds them back; {advice}")
         if is_new or sent is None:
             return Update(claim, folder.path, None), []
@@ -237,7 +249,7 @@ async def _compare(
     """Return the update and the warnings for a folder that its claim follows."""
     if is_new or _digests(local) == _digests(sent.files):
         return Update(claim, folder.path, replace(sent, files=local)), []
-    stored = await client.api.get(FILES_PATH, {"namespace": client.namespace, "claim": claim})
+    stored = await _stored_digests(client, claim)
     before, own = _digests(sent.files), _digests(local)
     paths, held = edits(before, own, stored)
     # The claim has a file that no deploy has sent. The user may have fetched it, so it is data on this computer too.

@@ -24,6 +24,7 @@ from node.proxy.iptables_rules import (
     NOT_LOOPBACK,
     REFUSED,
     REJECT,
+    RESET,
 )
 from node.proxy.rules import Chain, Compiled, Hook
 
@@ -145,9 +146,7 @@ def compile_base(settings: NetworkSettings, nodes: Iterable[Address]) -> Compile
             OUTPUT: (
                 _FOR_THE_HOST,
                 f"{_NEW} -j {REFUSED.name}",
-                # An ICMP error arrives within `connect`, where it does not end the attempt. HAProxy then spins for a
-                # second, at each try of each request for a site without endpoints.
-                f"-d {services} -p tcp -m addrtype ! --dst-type LOCAL -j REJECT --reject-with tcp-reset",
+                f"-d {services} -p tcp -m addrtype ! --dst-type LOCAL {RESET}",
                 f"-d {services} -m addrtype ! --dst-type LOCAL {REJECT}",
             ),
             # Services fill these in; they exist even when none does.

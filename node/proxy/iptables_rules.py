@@ -36,6 +36,9 @@ REFUSED = Chain(FILTER, "KYB-REFUSED")
 FROM_OUTSIDE = f"{OUTSIDE_MARK:#x}/{OUTSIDE_MARK:#x}"
 MARK_OUTSIDE = f"-j MARK --set-xmark {FROM_OUTSIDE}"
 REJECT = "-j REJECT --reject-with icmp-port-unreachable"
+# For the host's own connections, an ICMP error arrives within `connect`, where it does not end the attempt. HAProxy
+# then spins for a second at each try of each request. So a TCP port without endpoints answers with a reset.
+RESET = "-j REJECT --reject-with tcp-reset"
 DROP = "-j DROP"
 # NodePorts are not served on loopback addresses (see node.network.linux.sysctl).
 NOT_LOOPBACK = "! -d 127.0.0.0/8"
@@ -110,7 +113,7 @@ def _compile_internal(route: PortRoute, entries: set[Entry], services: Network) 
         if route.internal:
             _dispatch(route, address, f"-j {chain.name}", entries, services)
         elif address not in services:
-            entries.add(_refuse(route, address, REJECT))
+            entries.add(_refuse(route, address, _rejection(route)))
 
 
 def _compile_external(
@@ -122,7 +125,7 @@ def _compile_external(
 ) -> None:
     # Clients outside are refused when there is no endpoint at all; when there is none on this node they are dropped,
     # as health checks of load balancers expect. So are those outside of the source ranges.
-    refusal = DROP if route.endpoints else REJECT
+    refusal = DROP if route.endpoints else _rejection(route)
     addresses = dict.fromkeys((*route.external_ips, *route.ingress_ips))
     if route.endpoints:
         chain = Chain(NAT, chain_name("EXT", route.service, route.port, route.protocol))
@@ -174,6 +177,10 @@ def _dispatch_node_port(route: PortRoute, jump: str, entries: set[Entry], source
     protocol = route.protocol
     entries.add(Entry(NODE_PORTS, f"-p {protocol} -m {protocol} --dport {first}:{last} -j {chain.name}"))
     entries.add(Entry(chain, f"{source}{_match(route, route.node_port)} {jump}"))
+
+
+def _rejection(route: PortRoute) -> str:
+    return RESET if route.protocol == "tcp" else REJECT
 
 
 def _refuse(route: PortRoute, address: Address, verdict: str) -> Entry:

@@ -211,11 +211,12 @@ def test_a_service_without_endpoints_refuses_at_once(services: Services, network
     for client, address, port in clients:
         assert _refuses(client, address, port)
     # The proxy would spin on an attempt that has an error, and yet goes on.
-    with network.nodes[0].ns.socket(socket.SOCK_STREAM) as attempt:
-        attempt.setblocking(False)
-        attempt.connect_ex((WEB, 80))
-        select.select([], [attempt], [], 5)
-        assert attempt.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == TCP_CLOSE
+    for destination in ((WEB, 80), (network.nodes[0].address, 30086)):
+        with network.nodes[0].ns.socket(socket.SOCK_STREAM) as attempt:
+            attempt.setblocking(False)
+            attempt.connect_ex(destination)
+            select.select([], [attempt], [], 5)
+            assert attempt.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == TCP_CLOSE, destination
     services.put("web", WEB, ["a"], node_port=30086)
     for client, address, port in clients:
         reach(client, address, port)

@@ -92,7 +92,8 @@ class GuardedPodNetwork(PodNetwork):
 
     @override
     async def forget_connections(self, namespace: Path) -> None:
-        # The last three still have data or a FIN to deliver, as to a slow client. Docker drops those too.
+        # Connections in the last three states still have data or a FIN to deliver, as to a slow client. They are
+        # dropped too, because any connection keeps a program without SO_REUSEADDR from listening on its port.
         states = ("time-wait", "fin-wait-2", "fin-wait-1", "closing", "last-ack")
         closed = [word for state in states for word in ("state", state)]
         try:

@@ -1,6 +1,6 @@
 """Real applications on a fresh Debian 13: the tutorial's guest book, and PostgreSQL and nginx under `restricted`.
 
-They go through an update, a backup, a restore and a reboot. The second story begins with the last release and upgrades it.
+They go through an update, a backup, a restore and a reboot. The second story upgrades from the last release first.
 """
 
 from __future__ import annotations

@@ -105,11 +105,18 @@ def _remember_masters(access: Access, known: KnownCluster) -> None:
         if (told := (known.restore_id, known.learned, known.current != access.server)) != remembered:
             with contextlib.suppress(OSError):
                 atomic_file.write(file, msgspec.json.encode(told))
-                by_last_use = sorted(file.parent.iterdir(), key=lambda path: path.stat().st_mtime_ns)
-                for unused in by_last_use[:-MAX_REMEMBERED_CLUSTERS]:
-                    unused.unlink()
+                _forget_unused_clusters(file)
 
     known.on_learn = save
+
+
+def _forget_unused_clusters(newest: Path) -> None:
+    """Delete the files of the clusters that were used longest ago. `newest` stays, even if the clock was set back."""
+    others = set(newest.parent.glob("[0-9a-f]" * len(newest.name))) - {newest}
+    by_last_use = sorted(others, key=lambda path: path.lstat().st_mtime_ns, reverse=True)
+    for unused in by_last_use[MAX_REMEMBERED_CLUSTERS - 1 :]:
+        with contextlib.suppress(OSError):
+            unused.unlink()
 
 
 @functools.cache

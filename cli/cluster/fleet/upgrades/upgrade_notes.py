@@ -106,10 +106,9 @@ def _wrapped(text: str) -> list[str]:
 def met_by_versions(versions: Sequence[str]) -> Met:
     """Evaluate the conditions on the oldest of the machines' versions, such as `before-0.7`. Pure."""
     if not all(versions):
-        return {"never": []}
+        return {}
     oldest = min(tuple(map(int, re.findall(r"\d+", each.partition("+")[0]))) for each in versions)
-    holds = {f"before-0.{minor}": oldest < (0, minor) for minor in range(oldest[1] + 10)}
-    return _of_cluster({**holds, "never": False})
+    return _of_cluster({f"before-0.{minor}": oldest < (0, minor) for minor in range(oldest[1] + 10)})
 
 
 def met_by_settings(settings: Mapping[str, Any]) -> Met:
@@ -144,8 +143,12 @@ async def describe_for_cluster(
     If a query fails, its conditions count as unknown, and the upgrade is not held up.
     """
     own_page = str(manual.page(_PAGE))
-    downgrade = f'This may be a downgrade. It has steps before and after it: see "Before a downgrade" in {own_page}'
-    warnings = [downgrade] if any(may_be_older(wheel.version, each) for each in versions) else []
+    downgrade = f'This may be a downgrade. First read "Before a downgrade" in {own_page}'
+    newer = [each for each in versions if may_be_older(wheel.version, each)]
+    warnings = [downgrade] if newer else []
+    if newer and len(newer) == len(versions):
+        # The wheel's notes are about changes that every machine has had.
+        return warnings
     try:
         offered = notes_in(wheel.upgrade_notes())
     except ValueError:

@@ -162,8 +162,9 @@ def test_a_long_step_says_that_it_goes_on():
         (["a", "ab"], "ab", "0.3.1", ["- b"]),
         (["ab", None], "ab", "0.3.1", ["- a", "- b"]),
         (["ab", "ab"], "a", "0.2.0", ["downgrade"]),
+        (["b", "b"], "a", "0.2.0", ["downgrade"]),
     ],
-    ids=["same rows", "one is older", "one does not answer", "an older build"],
+    ids=["same rows", "one is older", "one does not answer", "an older build", "a release with other notes"],
 )
 async def test_a_build_has_the_changes_that_its_own_notes_describe(on_machines, in_wheel, target, printed):
     def notes(rows: str) -> bytes:

@@ -43,6 +43,7 @@ from cli.compose.convert.storage.model import Storage
 from cli.compose.errors import ComposeError
 from cli.compose.load import definitions
 from cli.compose.load.fields import Fields
+from cli.compose.load.interpolation import describe_incomplete
 from cli.compose.load.project import Project, did_you_mean
 from cli.compose.notes import Notes
 from kybern.document import Document
@@ -179,6 +180,8 @@ def _add_project_notes(building: ProjectBuilder) -> None:
         building.notes.add(name, "profiles", text)
     for variable in project.missing:
         building.notes.add("", f"${{{variable}}}", "the variable is not set, so it is empty")
+    for text in map(describe_incomplete, project.incomplete):
+        building.notes.add("", "variables", text)
     if project.models:
         building.notes.add("", "models", "run the model as a service, and name its address in `environment:`")
     networks.note_definitions(building)

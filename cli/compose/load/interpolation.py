@@ -40,6 +40,8 @@ class Variables:
     def __init__(self, values: Mapping[str, str]) -> None:
         self.values = values
         self.missing: dict[str, None] = {}
+        # As `Project.incomplete`.
+        self.incomplete: dict[str, None] = {}
         # As `Project.interpolated`.
         self.interpolated: dict[tuple[str, str], str] = {}
 
@@ -143,11 +145,15 @@ class _Template:
         return value, position + 1
 
 
-def env_file(path: Path, variables: Mapping[str, str], *, raw: bool = False) -> dict[str, str | None]:
+def env_file(
+    path: Path, variables: Mapping[str, str], incomplete: dict[str, None] | None = None, *, raw: bool = False
+) -> dict[str, str | None]:
     """Return the variables of a `.env` file in order, with None for a name without `=`.
 
-    Its values may refer to `variables`. Raises ComposeError if the file cannot be read, or a line is not of the form
-    NAME=VALUE.
+    Its values may refer to `variables`. Each entry that refers to an unset one is added to `incomplete`, in the form
+    "NAME in FILE". The unset name is not, because it may be the rest of a password that has a `$`.
+
+    Raises ComposeError if the file cannot be read, or a line is not of the form NAME=VALUE.
     """
     content = yaml_tags.decode_text(yaml_tags.read(path), str(path)).replace("\r\n", "\n")
     # Otherwise, a file whose lines end in CR would be one comment or one value.
@@ -165,11 +171,19 @@ def env_file(path: Path, variables: Mapping[str, str], *, raw: bool = False) -> 
             line = content.count("\n", 0, position) + 1
             raise ComposeError(f"{path}, line {line} is not of the form NAME=VALUE, or a quotation is not closed")
         set_here = {k: v for k, v in result.items() if v is not None}
-        value = _value(statement, Variables({**set_here, **variables}), f"{path}, {statement['name']}")
+        known = Variables({**set_here, **variables})
+        value = _value(statement, known, f"{path}, {statement['name']}")
+        if known.missing and incomplete is not None:
+            incomplete[f"{statement['name']} in {path.name}"] = None
         if value is not None or statement["name"] not in result or statement["name"] in variables:
             result[statement["name"]] = value
         position = statement.end()
     return result
+
+
+def describe_incomplete(entry: str) -> str:
+    """Return the warning about an entry that `env_file` has found incomplete."""
+    return f"{entry} uses a variable that is not set, so that part is empty. Single quotes keep a $ as it is"
 
 
 def _value(statement: re.Match[str], variables: Variables, path: str) -> str | None:

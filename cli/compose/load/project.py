@@ -55,6 +55,8 @@ class Project:
     inactive: Mapping[str, Sequence[str]] = field(default_factory=dict)
     # Variables that are used and not set.
     missing: Sequence[str] = ()
+    # The entries of `.env` files that use such a variable, as "NAME in FILE".
+    incomplete: Sequence[str] = ()
     variables: Mapping[str, str] = field(default_factory=dict)
     models: bool = False
     # The definitions of the `inactive` services.
@@ -79,7 +81,8 @@ def load(asked: LoadOptions) -> Project:
     """
     files = [file for path in asked.files for file in _named_files(path, asked) or _files(path)]
     folder = asked.folder or files[0].absolute().parent
-    values = _environment(folder, asked)
+    incomplete: dict[str, None] = {}
+    values = _environment(folder, asked, incomplete)
     name_variable = values.get("COMPOSE_PROJECT_NAME")
     folder_name = Path(os.path.normpath(folder)).name
     name = asked.name or name_variable or _declared_name(files, values) or folder_name
@@ -103,6 +106,7 @@ def load(asked: LoadOptions) -> Project:
         inactive=inactive,
         dormant={name: services[name] for name in inactive},
         missing=list(variables.missing),
+        incomplete=list(incomplete | variables.incomplete),
         variables=values,
         models=bool(document.get("models")),
         is_named_by_user=bool(asked.name or asked.environment.get("COMPOSE_PROJECT_NAME")),
@@ -125,7 +129,7 @@ def _declared_name(files: Sequence[Path], values: Mapping[str, str]) -> str:
 
 def _named_files(path: Path, options: LoadOptions) -> list[Path]:
     """Return the files that the variable COMPOSE_FILE names for a folder."""
-    values = _environment(path, options) if path.is_dir() else {}
+    values = _environment(path, options, {}) if path.is_dir() else {}
     names = values.get("COMPOSE_FILE", "").split(values.get("COMPOSE_PATH_SEPARATOR") or ":")
     return [path / name for name in names if name]
 
@@ -142,13 +146,13 @@ def _files(path: Path) -> list[Path]:
     raise ComposeError(f"{path} has none of {', '.join(_FILE_NAMES)}", "name the file: -f FILE")
 
 
-def _environment(folder: Path, options: LoadOptions) -> dict[str, str]:
-    """Collect variables; the shell takes precedence over files."""
+def _environment(folder: Path, options: LoadOptions, incomplete: dict[str, None]) -> dict[str, str]:
+    """Collect variables; the shell takes precedence over files. `incomplete` is as for `env_file`."""
     shell_variables = dict(options.environment)
     values: dict[str, str] = {}
     default = folder / ".env"
     for path in options.env_files or ([default] if default.is_file() else []):
-        file_variables = env_file(path, {**values, **shell_variables})
+        file_variables = env_file(path, {**values, **shell_variables}, incomplete)
         values |= {k: v for k, v in file_variables.items() if v is not None}
     return {**values, **shell_variables}
 
@@ -181,13 +185,14 @@ def _read_document(
         inner = Path(entry["project_directory"]) if entry.get("project_directory") else Path(entry["path"][0]).parent
         outer_variables = variables.values
         for file in entry.get("env_file") or ([inner / ".env"] if (inner / ".env").is_file() else []):
-            file_variables = env_file(Path(file), outer_variables)
+            file_variables = env_file(Path(file), outer_variables, variables.incomplete)
             outer_variables = {**{k: v for k, v in file_variables.items() if v is not None}, **outer_variables}
         part: Document = {}
         scoped = Variables(outer_variables)
         for included in entry["path"]:
             part = merge_values(part, _read(Path(included), inner, scoped, (*above, path)))
         variables.missing |= scoped.missing
+        variables.incomplete |= scoped.incomplete
         variables.interpolated |= scoped.interpolated
         _root_builds(part, inner)
         result = merge_values(result, part)

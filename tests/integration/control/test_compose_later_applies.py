@@ -61,6 +61,27 @@ async def test_a_checkout_without_its_variables_does_not_take_them_from_a_servic
     assert "deployment/db changed" in shop.said
 
 
+@pytest.mark.parametrize("value", ["${WORD}", "pg://app:${WORD}@db/shop"])
+@pytest.mark.parametrize("place", ["compose.yaml", ".env", "db.env"])
+async def test_an_unset_variable_takes_no_part_of_a_credential(shop: Shop, place: str, value: str) -> None:
+    service = {"compose.yaml": f"environment: {{DB_URL: '{value}'}}", ".env": "environment: [DB_URL]"}
+    (shop.folder / "db.env").write_text(f"DB_URL={value}")
+    (variables := shop.folder / ".env").write_text(f"WORD=secret\n{f'DB_URL={value}' if place == '.env' else ''}")
+    await shop.apply(service.get(place, "env_file: db.env"))
+    variables.write_text(variables.read_text().partition("\n")[2])
+    with pytest.raises(UserError, match="would lose DB_URL"):
+        await shop.apply(service.get(place, "env_file: db.env"))
+
+
+@pytest.mark.parametrize("file", [".env", "db.env"])
+async def test_a_password_that_ends_at_a_dollar_sign_gets_a_note_without_its_rest(shop: Shop, file: str) -> None:
+    (shop.folder / "db.env").touch()
+    (shop.folder / file).write_text("WORD=abc$hidden")
+    await shop.apply("env_file: db.env, environment: [PASSWORD=$WORD]" if file == ".env" else "env_file: db.env")
+    assert f"WORD in {file} uses a variable that is not set" in " ".join(shop.said.split())
+    assert "hidden" not in shop.said
+
+
 async def test_an_image_that_is_pushed_again_is_rolled_out(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     digest, kept = "", list[str]()
 

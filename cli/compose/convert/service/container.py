@@ -29,7 +29,7 @@ from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.errors import ComposeError
 from cli.compose.load import extension, shell_words
 from cli.compose.load.fields import Fields, describe_value, quantity, text_of
-from cli.compose.load.interpolation import env_file, value_of
+from cli.compose.load.interpolation import describe_incomplete, env_file, value_of
 from cli.compose.notes import Blocker
 from kybern import linux
 from kybern.api.helpers import sysctls
@@ -124,17 +124,20 @@ def _environment(pod: PodBuilder) -> None:
     outer = pod.building.project.variables
     values: dict[str, str | None] = {}
     own = fields.pairs("environment")
+    incomplete: dict[str, None] = {}
     for entry in fields.sections("env_file"):
         path = Path(entry.text("path") or "")
         required = "required" not in entry or entry.flag("required")
         if path.is_file():
             known = {k: v for part in (values, own, outer) for k, v in part.items() if v is not None}
-            values |= env_file(path, known, raw=entry.text("format") == "raw")
+            values |= env_file(path, known, incomplete, raw=entry.text("format") == "raw")
         elif required:
             pod.note("env_file", Blocker(f"{path} does not exist. Get the file, or give it `required: false`"))
+    for text in map(describe_incomplete, incomplete):
+        pod.note("env_file", text)
     values |= own
     filled = {n: value_of(outer, n) if v is None else v for n, v in values.items()}
-    lost_variables.check(pod, filled)
+    lost_variables.check(pod, filled, incomplete)
     for name, value in filled.items():
         if value is not None and names.environment(name):
             pod.note("environment", f"{name!r} is not a valid variable name")

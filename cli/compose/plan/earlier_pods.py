@@ -81,6 +81,8 @@ def with_pods_of(
             if name_of(each) in set(references(document)) and is_due:
                 shared[name_of(each)] = each
                 kept.discard(name_of(each))
+        if _runs_alike(document, shared, workload.document, state):
+            document["spec"]["template"] = copy.deepcopy(workload.document["spec"]["template"])
         # A scheduled task follows its service's image, unless it has been removed or suspended.
         jobs = (state.owned.get(name_of(each)) for each in earlier[name].cron_jobs)
         follows = [job is not None and (not is_stopped(job) or name_of(job)[1] in names) for job in jobs]
@@ -122,6 +124,25 @@ def _with_present_access(old: Document, stored: Document, present: Document) -> 
         {**document, "spec": {**document["spec"], "template": copy.deepcopy(now)}}
         if _without_ports(template) == _without_ports(now)
         else document
+    )
+
+
+def _runs_alike(old: Document, shared: Mapping[ObjectName, Document], present: Document, state: State) -> bool:
+    """Return whether two workloads' pods differ at most in the digest of their variables and files.
+
+    That is so if a deploy has changed nothing but secrets, which a rollback keeps. The earlier digest would then
+    replace the pods by equal ones.
+    """
+
+    def without_digest(workload: Document) -> Document:
+        template = workload["spec"]["template"]
+        annotations = {**template["metadata"].get("annotations", {}), naming.CONTENTS: ""}
+        return {**template, "metadata": {**template["metadata"], "annotations": annotations}}
+
+    return without_digest(old) == without_digest(present) and all(
+        shared[name].get(field) == state.owned.get(name, {}).get(field)
+        for name in shared.keys() & set(references(old))
+        for field in ("data", "binaryData")
     )
 
 

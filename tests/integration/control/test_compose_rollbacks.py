@@ -130,6 +130,16 @@ async def test_changed_secrets_stay_unless_their_own_deploy_is_undone(shop, monk
     assert list(shop.read(RESOURCES["Secret"], "key")["data"].values()) == ["b25l" if is_atomic else "dHdv"]
 
 
+async def test_a_rollback_of_nothing_but_a_password_replaces_no_pod(shop):
+    for password in ("one", "two"):
+        await shop.apply(f"restart: always, environment: {{MODE: live, PASSWORD: {password}}}")
+    before = shop.read(RESOURCES["Deployment"], "db")["spec"]["template"]
+    await shop.roll_back()
+    assert shop.read(RESOURCES["Deployment"], "db")["spec"]["template"] == before
+    await shop.apply("restart: always, environment: {MODE: live, PASSWORD: two}")
+    assert "earlier Kybern" not in shop.said
+
+
 async def test_atomic_stops_what_did_not_run_at_its_start(shop, monkeypatch):
     await shop.apply("restart: always, command: one")
     monkeypatch.setattr(AwaitHealthy, "run", AsyncMock(side_effect=[RolloutError("bad", None, ""), None]))

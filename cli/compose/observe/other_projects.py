@@ -70,8 +70,8 @@ async def obstacles(
     if not any(note.weight is Weight.BLOCKS for note in about_volumes):
         about_volumes += [_awaited(c, converted) for c in sorted(missing) if (CLAIM, c) in converted.external]
     is_new_project = not (state.workloads or state.claims or (state.saved or state.record).parent)
-    if is_new_project and new_claims(converted, ()):
-        about_volumes += lookalikes(await _listed(client, "ConfigMap", labels=_RECORDS) or (), converted)
+    if is_new_project and missing:
+        about_volumes += lookalikes(await _listed(client, "ConfigMap", labels=_RECORDS) or (), converted, missing)
     return [*about_volumes, *about_networks, *uncopied]
 
 
@@ -259,16 +259,17 @@ async def networks_to_join(client: ProjectClient, converted: ConvertedProject) -
     return _missing_labels(converted, namespace) if may_join else []
 
 
-def lookalikes(records: Iterable[Document], converted: ConvertedProject) -> Iterator[Note]:
-    """Yield a note if an existing project has the same services and volumes as this new one.
+def lookalikes(records: Iterable[Document], converted: ConvertedProject, empty: Iterable[str]) -> Iterator[Note]:
+    """Yield a note if an existing project has this new one's services, and data in the claims that are `empty` here.
 
     The user may have renamed it, and would otherwise not notice that the new name starts without the data.
     """
-    claims = {claim for claim in new_claims(converted, ()) if not claim.startswith(COPY_PREFIX)}
+    claims = {claim for claim in empty if not claim.startswith(COPY_PREFIX)}
     known = converted.services | converted.inactive | converted.left_out
     for project, namespace, record in sorted(records_of(records), key=lambda each: each[2].parent is None):
         is_alike = converted.services - converted.inactive - converted.left_out <= record.last_images.keys() <= known
-        has_data = claims & record.claims - {*record.deleted}
+        # A project that was renamed has only outdated data, and `--rename-from` refuses it.
+        has_data = claims & record.claims - {*record.deleted} and not record.renamed_to
         if is_alike and has_data and namespace != converted.namespace and not record.original:
             old, own = shlex.quote(str(Parent(project, namespace))), command_for(converted.project, converted.namespace)
             text = (

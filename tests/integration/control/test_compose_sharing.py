@@ -6,14 +6,17 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from msgspec import structs
 
 from cli.compose import naming
 from cli.compose.cluster.objects import RESOURCES, ProjectClient
+from cli.compose.cluster.state import read_state
 from cli.compose.convert.converted import ConvertedProject
 from cli.compose.convert.service.pod_builder import ConvertOptions
 from cli.compose.convert.storage.colocation import claims_of
 from cli.compose.draft.options import Consent
 from cli.compose.load.project import LoadOptions, load
+from cli.compose.observe import other_projects
 from cli.compose.verbs.up import Applier, ApplyOptions
 from cli.util.compose_project import user_errors
 from kybern.errors import UserError
@@ -53,6 +56,19 @@ def test_a_volume_is_shared_within_a_namespace_and_split_only_on_request(
             assert shop.has(RESOURCES["PersistentVolumeClaim"], "books")
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("renamed_to", ["", "blog"])
+async def test_a_project_that_was_renamed_is_not_offered_as_an_old_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, renamed_to: str
+) -> None:
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply("volumes: [rows:/rows]", "volumes: {rows: }")
+        record = structs.replace((await read_state(shop.client)).record, renamed_to=renamed_to)
+        monkeypatch.setattr(other_projects, "records_of", lambda _: [("shop", "shop", record)])
+        applier = Applier(ProjectClient(shop.client.api, "blog", "blog"), ApplyOptions(dry_run=True), shop)
+        await applier.apply(load(LoadOptions([shop.folder / "compose.yaml"], name="blog")), ConvertOptions(), "")
+        assert ("--rename-from shop" in " ".join(shop.said.split())) == (not renamed_to)
 
 
 def test_a_namespace_with_users_of_its_own_joins_no_network_in_passing(

@@ -58,6 +58,6 @@ def notes(state: State, claims: Sequence[str], *, with_data: bool) -> list[Note]
         deletion = f"kybern compose down && {kubectl(state.namespace, 'delete', 'pvc', *claims)}"
     text = (
         f"{warning(state, claims)}. To continue with that copy, run `kybern compose up -d --no-data`. To move in again "
-        f"with Docker's data: `{deletion} && kybern compose up -d {again}`"
+        f"with Docker's data: `docker compose stop && {deletion} && kybern compose up -d {again}`"
     )
     return [Note("", "volumes", text, Weight.BLOCKS)]

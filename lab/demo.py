@@ -18,7 +18,7 @@ from kybern.host import package_data
 from lab.cluster import lifecycle
 from lab.cluster.state import Lab
 from lab.errors import LabError
-from lab.host.names import DEFAULT, Names
+from lab.host.names import Names
 from lab.kubectl import ensure_kubectl
 from lab.progress import Progress
 
@@ -135,12 +135,12 @@ def times_table(progress: Progress) -> str:
 
 def next_steps(names: Names, lab: Lab) -> str:
     """What to type next."""
-    name = "" if names.lab == DEFAULT else f" --name {names.lab}"
+    name = names.option
     node = lab.subnet.host(lab.file.nodes[0])
     program = shlex.quote(str(Path(sys.executable).with_name("kybern-lab")).removeprefix(f"{Path.cwd()}/"))
     return f"""\
 Next:
-  eval "$({program} env{name})"       # kubectl, etcdctl, kybern and kybern-lab now know this cluster
+  eval "$({program} env{name})"       # kubectl, etcdctl and kybern now know this cluster
   kubectl get nodes,pods,services --all-namespaces --output wide
   curl http://{node}:{NODE_PORT}/
   kubectl scale deployment hello --replicas 10

@@ -144,7 +144,7 @@ def add(
     if join and start:
         daemons.start(lab, host, "node")
     else:
-        typer.echo(f"`kybern-lab start {host} node` starts its agent")
+        typer.echo(f"`kybern-lab start {host} node{lab.names.option}` starts its agent")
 
 
 @app.command()
@@ -178,7 +178,8 @@ def cut(
             hosts = () if peers == "all" else tuple(peers.split(","))
             inside = lab.file.network if foreign else ""
             faults.drop(lab, host, Flow(outbound, hosts, port or 0, source_port or 0, new, inside, over or 0))
-    typer.echo(f"{host} is {'partly ' if to or from_ else ''}cut off; `kybern-lab heal {host}` reconnects it")
+    heal_command = f"kybern-lab heal {host}{lab.names.option}"
+    typer.echo(f"{host} is {'partly ' if to or from_ else ''}cut off; `{heal_command}` reconnects it")
 
 
 @app.command()
@@ -197,8 +198,9 @@ def renumber(host: HostArgument, name: NameOption = names.DEFAULT) -> None:
 @app.command()
 def pause(host: HostArgument, name: NameOption = names.DEFAULT) -> None:
     """Stop every process of a host, those in its containers too."""
-    faults.pause(_open(name, "pausing a host"), host)
-    typer.echo(f"{host} is paused; `kybern-lab resume {host}` continues it")
+    lab = _open(name, "pausing a host")
+    faults.pause(lab, host)
+    typer.echo(f"{host} is paused; `kybern-lab resume {host}{lab.names.option}` continues it")
 
 
 @app.command()

@@ -55,7 +55,7 @@ def renumber(lab: Lab, host: str) -> str:
         LabError: when there is no such host.
     """
     if lab.check_host(host) not in lab.file.behind_nat:
-        raise LabError(f"{host} is not behind NAT", "`kybern-lab add --nat` adds a host that is")
+        raise LabError(f"{host} is not behind NAT", f"`kybern-lab add --nat{lab.names.option}` adds a host that is")
     return network.renumber(lab.names, lab.subnet, host)
 
 
@@ -126,7 +126,8 @@ def kill(lab: Lab, host: str, daemon: str, number: int) -> int:
     check(lab, host, daemon)
     process = lab.process(host, daemon)
     if process is None or not process.signal(number):
-        raise LabError(f"{daemon} on {host} is not running", f"`kybern-lab start {host} {daemon}` starts it")
+        hint = f"`kybern-lab start {host} {daemon}{lab.names.option}` starts it"
+        raise LabError(f"{daemon} on {host} is not running", hint)
     if number == signal.SIGKILL:
         # Peers see its connections close only now, so failover timings start here.
         daemons.stop(lab, host, daemon, number, 5.0)

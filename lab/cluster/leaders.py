@@ -32,7 +32,7 @@ def find_leader(lab: Lab, daemon: str) -> str:
         raise LabError(f"there is no leader of {daemon}", f"there are {LEADER}store and {LEADER}master")
     leader = leaders(lab).get(daemon)
     if leader is None:
-        raise LabError(f"the {daemon} has no leader now", "`kybern-lab status` shows what runs")
+        raise LabError(f"the {daemon} has no leader now", f"`kybern-lab status{lab.names.option}` shows what runs")
     return leader
 
 

@@ -165,13 +165,12 @@ def open_lab(names: Names) -> Lab:
         LabError: when there is none of that name.
     """
     folder = folder_of(names.lab)
-    option = "" if names.lab == DEFAULT else f" --name {names.lab}"
     try:
         file = msgspec.json.decode((folder / "lab.json").read_bytes(), type=LabFile)
     except FileNotFoundError as error:
-        raise LabError(f"the lab {names.lab} is not up", f"`kybern-lab up{option}` brings it up") from error
+        raise LabError(f"the lab {names.lab} is not up", f"`kybern-lab up{names.option}` brings it up") from error
     except (OSError, msgspec.MsgspecError) as error:
-        hint = f"`kybern-lab down{option}` removes what is left of it"
+        hint = f"`kybern-lab down{names.option}` removes what is left of it"
         raise LabError(f"cannot read {folder / 'lab.json'}: {error}", hint) from error
     return Lab(names, folder, file)
 

@@ -123,7 +123,7 @@ def _kill_all(names: Names) -> None:
         for process in members:
             process.signal(signal.SIGKILL)
         processes.wait_ended(members, 1.0)
-    raise LabError(f"process {members[0].pid} of the lab cannot be killed", "run `kybern-lab down` again")
+    raise LabError(f"process {members[0].pid} of the lab cannot be killed", "type the command again")
 
 
 def _is_ours(process: Process) -> bool:
@@ -210,7 +210,7 @@ def remove_cgroups(names: Names, host: str = "") -> int:
     count = len(_cgroups(names, host))
     # The kernel takes a moment to see that a cgroup's last process has ended.
     if not processes.wait_for(gone, 10.0):
-        raise LabError(f"the cgroup {_cgroups(names, host)[0]} cannot be removed", "run `kybern-lab down` again")
+        raise LabError(f"the cgroup {_cgroups(names, host)[0]} cannot be removed", "type the command again")
     return count
 
 

@@ -27,6 +27,11 @@ class Names:
     lab: str
 
     @property
+    def option(self) -> str:
+        """What a printed command needs in order to act on this lab."""
+        return "" if self.lab == DEFAULT else f" --name {self.lab}"
+
+    @property
     def link(self) -> str:
         """The machine's own link into the lab's network."""
         plain = _PREFIX + self.lab

@@ -46,7 +46,10 @@ def for_text(text: str) -> list[str]:
     """A line for each known kind of refusal in a message."""
     lines = [advice for words, advice in _BY_WORDS.items() if re.search(words, text)]
     denied = (f"{verb} {what}" + (f" in {where}" if where else "") for verb, what, where in _DENIED.findall(text))
-    if rights := list(dict.fromkeys(denied)):
+    if any(where == "kube-system" for _, _, where in _DENIED.findall(text)):
+        # A right in that namespace, such as to read its Secrets, would amount to that of an administrator.
+        lines.insert(0, "your role does not allow that; ask an administrator to do it")
+    elif rights := list(dict.fromkeys(denied)):
         lines.insert(0, f"your role does not allow that; ask an administrator for the right to {several(rights)}")
     return lines
 

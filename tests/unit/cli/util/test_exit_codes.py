@@ -79,6 +79,11 @@ def test_no_refusal_is_passed_on_without_advice(capsys: pytest.CaptureFixture[st
         assert not any(word in advice for word in ("delete", "--force", "--all"))
 
 
+def test_nobody_is_advised_to_ask_for_the_clusters_own_secrets(capsys: pytest.CaptureFixture[str]) -> None:
+    ending(UserError('User "ada" cannot get resource "secrets" in API group "" in the namespace "kube-system"'))
+    assert capsys.readouterr().err.endswith("ask an administrator to do it\n")
+
+
 def test_a_report_of_refusals_names_just_the_missing_right(capsys: pytest.CaptureFixture[str]) -> None:
     denied = 'User "ada" cannot patch resource "services" in API group "" in the namespace "shop"'
     ending(UserError(f"service/a: {denied}\nservice/b: {denied}", "then import it again"))

@@ -48,7 +48,7 @@ def back_up(
     for name, why in reach.unprotected.items():
         yield Tell("", warning(f"the volume {name} is not backed up before the update: {why}"))
     if claims := [claim for claim in reach.claims if claim not in done]:
-        yield BackUp(f"another image for {several(sorted(services))}", claims, is_required)
+        yield BackUp(f"another release of {several(sorted(services))}", claims, is_required)
 
 
 def before_update(goal: Goal, updated: Collection[str], history: History) -> Iterator[Operation]:

@@ -108,7 +108,7 @@ def test_an_update_and_its_repetition(shop):
     shop.up(db=DB, web=WEB)
     plan = shop.plan({"db": DB, "web": NEW_WEB}, atomic=True)
     assert list(plan.describe()) == [
-        "volume x would be backed up (another image for web)",
+        "volume x would be backed up (another release of web)",
         "this deploy would be recorded (for --rollback)",
         "db would have to start (web depends on that)",
         "deployment/web would be changed",

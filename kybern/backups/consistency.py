@@ -76,5 +76,5 @@ def restore_warnings(chosen: Sequence[Backup], backups: Sequence[Backup]) -> Ite
         if apart := [claim for claim in backup.together if moments.get(claim) != backup.moment]:
             yield (
                 f"{name} was made together with a backup of {', '.join(apart)}, which is not being restored, "
-                "so the claims' files will be from different moments"
+                "so the claims' files may be from different moments"
             )

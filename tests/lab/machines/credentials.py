@@ -47,7 +47,8 @@ def restore_snapshot(masters: Sequence[Host], file: str) -> None:
     for master in masters:
         master(f"rm -r /var/lib/kybern/store && kybern store snapshot restore {file}")
         master("systemctl start --no-block kybern-store kybern-master")
-    masters[0].wait_until(ADMIN + "kubectl get --raw /readyz")
+    for master in masters:
+        master.wait_until(f"{ADMIN}kubectl --server https://{master.address}:6443 get --raw /readyz")
 
 
 def removal_story(master: Host) -> None:

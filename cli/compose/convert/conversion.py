@@ -180,8 +180,8 @@ def _add_project_notes(building: ProjectBuilder) -> None:
         building.notes.add(name, "profiles", text)
     for variable in project.missing:
         building.notes.add("", f"${{{variable}}}", "the variable is not set, so it is empty")
-    for text in map(describe_incomplete, project.incomplete):
-        building.notes.add("", "variables", text)
+    for entry in project.incomplete:
+        building.notes.add("", "variables", describe_incomplete(entry))
     if project.models:
         building.notes.add("", "models", "run the model as a service, and name its address in `environment:`")
     networks.note_definitions(building)

@@ -99,7 +99,8 @@ def test_why_and_status_name_the_policy_and_the_step_cures_it(policed: Cluster) 
         findings = json.loads(shell(policed, "kybern status --output json").stdout)["findings"]
         return {f["reason"]: f["cause"] for f in findings if f["object"].get("namespace") == "closed"}
 
-    policed.until(lambda: reported().keys() == {"BackendUnreachable", "NodePortBlocked"}, "status has both findings")
+    # One finding stands for all ways to a Service, so that of the node port appears only after the site is cured.
+    policed.until(lambda: reported().keys() == {"BackendUnreachable"}, "status has the site's finding")
     assert "NetworkPolicy deny-all keeps the Ingress proxy of nodes n2 and n3" in reported()["BackendUnreachable"]
     print(shell(policed, "kybern why -n closed ingress/web; kybern why -n closed service/web", check=False).stdout)
     shell(policed, explained(policed, ["closed"])["closed"]["finding"]["next"]["command"])

@@ -157,6 +157,8 @@ def test_source_ranges_cover_every_way_from_outside(services: Services, network:
         externalTrafficPolicy=policy,
     )  # fmt: skip
     visitor.run("ip", "route", "replace", "198.51.100.0/24", "via", n1.address)
+    # A real node has a default route. Without any route, this one would answer a refused visitor with an ICMP error.
+    n1.ns.run("ip", "route", "replace", "blackhole", "198.51.100.0/24")
     ways = (("198.51.100.1", 80), ("198.51.100.2", 80), (n1.address, 30082))
     put(ingress=[{"ip": "198.51.100.2"}], loadBalancerSourceRanges=["192.0.2.0/24"])
     for address, port in ways:

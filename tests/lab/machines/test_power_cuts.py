@@ -98,6 +98,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         (laptop.home / "compose.yaml").write_text(PROJECT)
         laptop("""set -e; kybern compose -n default up --detach
             kubectl create ingress shop --rule '/*=web:8080'
+            kubectl label --overwrite namespace default pod-security.kubernetes.io/enforce=privileged
             kubectl create rolebinding watcher --clusterrole view --serviceaccount default:default
             kybern user add ci --role edit --namespace default --out ci.kubeconfig""")
         yield site

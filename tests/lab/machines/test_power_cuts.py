@@ -129,9 +129,11 @@ def lose_power(site: Site, name: str, *, during_deploy: bool = False) -> None:
     with visitors.visited(name, visitor) as visits, ThreadPoolExecutor() as pool:
         session = pool.submit(laptop.run, f"{EXEC} sleep 299")
         wait_for(lambda: any(site[each].run("pgrep --full --exact 'busybox sleep 299'").stdout for each in MACHINES))
+        generation = f"{kubectl} get deployment web --output jsonpath={{.metadata.generation}}"
+        before = int(laptop(generation))
         deploy = pool.submit(laptop, DEPLOY, 600) if during_deploy else None
         if deploy is not None:
-            laptop.wait_until(f"{kubectl} get deployment web --output yaml | grep 'value: \"2\"'")
+            laptop.wait_until(f"test $({generation}) -gt {before}")
             assert not deploy.done()
         began = cut_power(lost)
         at_once = {command: pool.submit(seconds_for, command, laptop, bystander) for command in AT_ONCE}

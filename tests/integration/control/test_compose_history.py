@@ -70,6 +70,13 @@ async def test_deploys_are_listed_without_values_and_a_rollback_names_one(shop, 
     assert "hush" not in str(shop.read(resources.CONFIG_MAPS, deploys.name_for("shop")))
 
 
+async def test_the_choices_of_a_rollback_name_a_service_whose_mounted_code_differs(shop, typed):
+    for code in ("print(1)", "print(2)"):
+        (shop.folder / "app.py").write_text(code)
+        await shop.apply("volumes: ['./app.py:/app.py:ro']")
+    assert (await typed("-p shop up --rollback --to 9", code=1)).out.endswith(": db gets other code\n")
+
+
 async def test_a_wait_that_hangs_does_not_hold_up_the_rollback(shop):
     await shop.apply("", "  web: {image: good}")
     shop.world.agents.waits["bad"] = {"reason": "CrashLoopBackOff"}

@@ -123,6 +123,8 @@ def test_a_deploy_does_not_start_a_project_that_has_moved_out(stored):
     assert claims == ["folder-data", "index"]
     (note,) = moved_out.notes(state, claims, with_data=True)
     assert note.weight is Weight.BLOCKS
+    # Docker's containers must not write while their data is copied again.
+    assert "`docker compose stop && " in note.text
     assert Journal.of(journal_data(stored, "diary")).deploys[-1].command.verb == "move-out"
 
 

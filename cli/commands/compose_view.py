@@ -193,14 +193,14 @@ def config(
         _write(json.dumps(SCHEMA, indent=2) + "\n", output, quiet=quiet)
         return
     project = selection_of(ctx).project(services or ())
-    from cli.compose.load.interpolation import describe_incomplete  # noqa: PLC0415 - slow
+    from cli.compose.load.interpolation import describe_incomplete, incomplete_entries  # noqa: PLC0415 - slow
     from cli.compose.verbs import resolved  # noqa: PLC0415
     from cli.util.compose_project import user_errors  # noqa: PLC0415
     from kybern.formats import manifest_yaml  # noqa: PLC0415
 
     for variable in project.missing:
         typer.echo(printable(f"warning: the variable {variable} is not set, so it is empty"), err=True)
-    for text in map(describe_incomplete, project.incomplete):
+    for text in map(describe_incomplete, incomplete_entries(project.gaps)):
         typer.echo(printable(f"warning: {text}"), err=True)
     with user_errors():
         document = resolved.document_of(project, services or ())

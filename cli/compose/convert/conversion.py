@@ -43,7 +43,7 @@ from cli.compose.convert.storage.model import Storage
 from cli.compose.errors import ComposeError
 from cli.compose.load import definitions
 from cli.compose.load.fields import Fields
-from cli.compose.load.interpolation import describe_incomplete
+from cli.compose.load.interpolation import describe_incomplete, incomplete_entries
 from cli.compose.load.project import Project, did_you_mean
 from cli.compose.notes import Notes
 from kybern.document import Document
@@ -180,7 +180,7 @@ def _add_project_notes(building: ProjectBuilder) -> None:
         building.notes.add(name, "profiles", text)
     for variable in project.missing:
         building.notes.add("", f"${{{variable}}}", "the variable is not set, so it is empty")
-    for entry in project.incomplete:
+    for entry in incomplete_entries(project.gaps):
         building.notes.add("", "variables", describe_incomplete(entry))
     if project.models:
         building.notes.add("", "models", "run the model as a service, and name its address in `environment:`")

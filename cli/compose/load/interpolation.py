@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from cli.compose.errors import ComposeError
 from cli.compose.load import yaml_tags
@@ -34,14 +34,36 @@ def value_of(variables: Mapping[str, str], name: str) -> str | None:
     return value
 
 
+class Gap(NamedTuple):
+    """The use of a variable that is not set."""
+
+    variable: str
+    # The text that stands in its place, or None if the file gives no default.
+    default: str | None = None
+    # "NAME in FILE", if a `.env` file uses the variable. Messages name that entry instead of the variable, which may
+    # be the rest of a password that has a `$`.
+    entry: str = ""
+
+
+# The gaps of each text, by a name and the text. The name is a variable's, or else as in `Project.interpolated`.
+Gaps = dict[tuple[str, str], list[Gap]]
+
+
+def incomplete_entries(gaps: Gaps) -> list[str]:
+    """Return the entries of `.env` files that use an unset variable without a default, as "NAME in FILE"."""
+    return [*dict.fromkeys(gap.entry for some in gaps.values() for gap in some if gap.entry and gap.default is None)]
+
+
 class Variables:
     """Values for `$NAME`. Tracks the names that are unset, and the texts that have got a value."""
 
-    def __init__(self, values: Mapping[str, str]) -> None:
+    def __init__(self, values: Mapping[str, str], gaps: Gaps | None = None) -> None:
         self.values = values
         self.missing: dict[str, None] = {}
-        # As `Project.incomplete`.
-        self.incomplete: dict[str, None] = {}
+        # The gaps of `values`, and those of the texts that `fill` has made.
+        self.gaps = {} if gaps is None else gaps
+        # The gaps of the text that was interpolated last.
+        self.last_gaps: list[Gap] = []
         # As `Project.interpolated`.
         self.interpolated: dict[tuple[str, str], str] = {}
 
@@ -63,8 +85,14 @@ class Variables:
 
     def _noted(self, template: str, path: str, keys: tuple[str, ...]) -> str:
         text, written = self.text(template, path), template.replace("$$", "$")
+        field = "".join(keys[2:3] if keys[:1] == ("services",) else keys[:1])
+        if self.last_gaps and field == "environment":
+            # Variables may be written as a list of NAME=VALUE.
+            name, _, value = "=".join((*keys[3:], text)).partition("=")
+            self.gaps[name, value] = self.last_gaps
+        elif self.last_gaps:
+            self.gaps[field, text] = self.last_gaps
         if text != written:
-            field = "".join(keys[2:3] if keys[:1] == ("services",) else keys[:1])
             self.interpolated[field, text] = written
             # Labels may be written as a list of NAME=VALUE.
             if keys[-1:] == ("labels",):
@@ -73,25 +101,32 @@ class Variables:
 
     def text(self, template: str, path: str) -> str:
         """Interpolate one string."""
+        self.last_gaps = []
         result, position = _Template(template, path, self._find).read(0, "")
         return result if position == len(template) else result + template[position:]
 
     def _find(self, name: str, operator: str, word: Callable[[], str], path: str) -> str:
         value = value_of(self.values, name)
         is_set = bool(value) if operator.startswith(":") else value is not None
+        text = value or ""
         match operator[-1:]:
-            case "-":
-                return value or "" if is_set else word()
+            case "-" if not is_set:
+                text = word()
             case "+":
-                return word() if is_set else ""
+                text = word() if is_set else ""
             case "?" if not is_set:
                 message = word() or "it is not set"
                 raise ComposeError(
                     f"{path}: the variable {name} is required: {message}", f"set {name}, or add it to .env"
                 )
-        if value is None:
+        if value is not None:
+            self.last_gaps += self.gaps.get((name, value), ())
+        elif operator:
+            self.last_gaps.append(Gap(name, text))
+        else:
+            self.last_gaps.append(Gap(name))
             self.missing[name] = None
-        return value or ""
+        return text
 
 
 class _Template:
@@ -146,12 +181,11 @@ class _Template:
 
 
 def env_file(
-    path: Path, variables: Mapping[str, str], incomplete: dict[str, None] | None = None, *, raw: bool = False
+    path: Path, variables: Mapping[str, str], gaps: Gaps | None = None, *, raw: bool = False
 ) -> dict[str, str | None]:
     """Return the variables of a `.env` file in order, with None for a name without `=`.
 
-    Its values may refer to `variables`. Each entry that refers to an unset one is added to `incomplete`, in the form
-    "NAME in FILE". The unset name is not, because it may be the rest of a password that has a `$`.
+    Its values may refer to `variables`. Each entry that refers to an unset one is added to `gaps`.
 
     Raises ComposeError if the file cannot be read, or a line is not of the form NAME=VALUE.
     """
@@ -171,10 +205,11 @@ def env_file(
             line = content.count("\n", 0, position) + 1
             raise ComposeError(f"{path}, line {line} is not of the form NAME=VALUE, or a quotation is not closed")
         set_here = {k: v for k, v in result.items() if v is not None}
-        known = Variables({**set_here, **variables})
+        known = Variables({**set_here, **variables}, gaps)
         value = _value(statement, known, f"{path}, {statement['name']}")
-        if known.missing and incomplete is not None:
-            incomplete[f"{statement['name']} in {path.name}"] = None
+        if known.last_gaps:
+            entry = f"{statement['name']} in {path.name}"
+            known.gaps[statement["name"], value or ""] = [g._replace(entry=g.entry or entry) for g in known.last_gaps]
         if value is not None or statement["name"] not in result or statement["name"] in variables:
             result[statement["name"]] = value
         position = statement.end()
@@ -182,7 +217,7 @@ def env_file(
 
 
 def describe_incomplete(entry: str) -> str:
-    """Return the warning about an entry that `env_file` has found incomplete."""
+    """Return the warning about one of `incomplete_entries`."""
     return f"{entry} uses a variable that is not set, so that part is empty. Single quotes keep a $ as it is"
 
 

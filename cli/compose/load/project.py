@@ -14,7 +14,7 @@ from typing import Any
 from cli.compose.errors import ComposeError
 from cli.compose.load import short_syntax, yaml_tags
 from cli.compose.load.fields import describe_value
-from cli.compose.load.interpolation import Variables, env_file
+from cli.compose.load.interpolation import Gaps, Variables, env_file
 from cli.compose.load.merge import merge_values, strip_overrides
 from cli.compose.load.yaml_tags import Override
 from kybern.document import Document
@@ -55,8 +55,8 @@ class Project:
     inactive: Mapping[str, Sequence[str]] = field(default_factory=dict)
     # Variables that are used and not set.
     missing: Sequence[str] = ()
-    # The entries of `.env` files that use such a variable, as "NAME in FILE".
-    incomplete: Sequence[str] = ()
+    # The texts that use an unset variable, with or without a default.
+    gaps: Gaps = field(default_factory=dict)
     variables: Mapping[str, str] = field(default_factory=dict)
     models: bool = False
     # The definitions of the `inactive` services.
@@ -81,13 +81,13 @@ def load(asked: LoadOptions) -> Project:
     """
     files = [file for path in asked.files for file in _named_files(path, asked) or _files(path)]
     folder = asked.folder or files[0].absolute().parent
-    incomplete: dict[str, None] = {}
-    values = _environment(folder, asked, incomplete)
+    gaps: Gaps = {}
+    values = _environment(folder, asked, gaps)
     name_variable = values.get("COMPOSE_PROJECT_NAME")
     folder_name = Path(os.path.normpath(folder)).name
     name = asked.name or name_variable or _declared_name(files, values) or folder_name
     values["COMPOSE_PROJECT_NAME"] = re.sub(r"^[^a-z0-9]+|[^a-z0-9_-]", "", name.lower())
-    variables = Variables(values)
+    variables = Variables(values, gaps)
     document: Document = {}
     for path in files:
         document = merge_values(document, _read(path.absolute(), folder, variables))
@@ -106,7 +106,7 @@ def load(asked: LoadOptions) -> Project:
         inactive=inactive,
         dormant={name: services[name] for name in inactive},
         missing=list(variables.missing),
-        incomplete=list(incomplete | variables.incomplete),
+        gaps=gaps,
         variables=values,
         models=bool(document.get("models")),
         is_named_by_user=bool(asked.name or asked.environment.get("COMPOSE_PROJECT_NAME")),
@@ -146,13 +146,13 @@ def _files(path: Path) -> list[Path]:
     raise ComposeError(f"{path} has none of {', '.join(_FILE_NAMES)}", "name the file: -f FILE")
 
 
-def _environment(folder: Path, options: LoadOptions, incomplete: dict[str, None]) -> dict[str, str]:
-    """Collect variables; the shell takes precedence over files. `incomplete` is as for `env_file`."""
+def _environment(folder: Path, options: LoadOptions, gaps: Gaps) -> dict[str, str]:
+    """Collect variables; the shell takes precedence over files. `gaps` is as for `env_file`."""
     shell_variables = dict(options.environment)
     values: dict[str, str] = {}
     default = folder / ".env"
     for path in options.env_files or ([default] if default.is_file() else []):
-        file_variables = env_file(path, {**values, **shell_variables}, incomplete)
+        file_variables = env_file(path, {**values, **shell_variables}, gaps)
         values |= {k: v for k, v in file_variables.items() if v is not None}
     return {**values, **shell_variables}
 
@@ -185,14 +185,13 @@ def _read_document(
         inner = Path(entry["project_directory"]) if entry.get("project_directory") else Path(entry["path"][0]).parent
         outer_variables = variables.values
         for file in entry.get("env_file") or ([inner / ".env"] if (inner / ".env").is_file() else []):
-            file_variables = env_file(Path(file), outer_variables, variables.incomplete)
+            file_variables = env_file(Path(file), outer_variables, variables.gaps)
             outer_variables = {**{k: v for k, v in file_variables.items() if v is not None}, **outer_variables}
         part: Document = {}
-        scoped = Variables(outer_variables)
+        scoped = Variables(outer_variables, variables.gaps)
         for included in entry["path"]:
             part = merge_values(part, _read(Path(included), inner, scoped, (*above, path)))
         variables.missing |= scoped.missing
-        variables.incomplete |= scoped.incomplete
         variables.interpolated |= scoped.interpolated
         _root_builds(part, inner)
         result = merge_values(result, part)

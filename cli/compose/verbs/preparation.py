@@ -109,7 +109,8 @@ class Preparer:
         if options.parent is not None:
             inheritance = await parents.read(client, state, options.parent, options.consent.leave_behind)
             state = parents.as_filled(state, inheritance, compose_name(project))
-            settings = replace(settings, parents_workloads=inheritance.workloads)
+            objects = {**inheritance.state.last_manifests, **inheritance.state.owned}
+            settings = replace(settings, parents_workloads=inheritance.workloads, parents_objects=objects)
             if inheritance.parent.phase and not inheritance.parent.is_copy:
                 settings = replace(settings, https=settings.https.on_top_of(inheritance.state.owned))
         else:

@@ -73,6 +73,46 @@ async def test_an_unset_variable_takes_no_part_of_a_credential(shop: Shop, place
         await shop.apply(service.get(place, "env_file: db.env"))
 
 
+@pytest.mark.parametrize(
+    ("service", "lost"),
+    [
+        ("environment: ['FLAGS=--pw=${DB_PASSWORD}']", "FLAGS"),
+        ("env_file: db.env", "FLAGS"),
+        ("environment: {FLAGS: $CHAINED}", "FLAGS"),
+        ("environment: {PASSWORD: '${DB_PASSWORD:-secret}'}", "PASSWORD"),
+        ("environment: {DB: 'pg://pg:${DB_PASSWORD:-pg}@db'}", "DB"),
+        ("command: 'serve --requirepass ${DB_PASSWORD}'", "a part of its command"),
+        ("entrypoint: [serve, '${DB_PASSWORD:+--requirepass=$DB_PASSWORD}']", "a part of its entrypoint"),
+        ("configs: [c]", "a part of c"),
+    ],
+)
+async def test_an_unset_credential_changes_nothing_that_uses_it(shop: Shop, service: str, lost: str) -> None:
+    # Without a volume, nothing of a project outlasts `down`.
+    service, chained = f"volumes: ['v:/v'], {service}", "CHAINED=--pw=${DB_PASSWORD}"
+    rest = "volumes: {v: {}}\nconfigs: {c: {content: 'password ${DB_PASSWORD}'}}"
+    (shop.folder / "db.env").write_text("FLAGS=--pw=${DB_PASSWORD}")
+    (variables := shop.folder / ".env").write_text(f"DB_PASSWORD=topsecret\n{chained}")
+    await shop.apply(service, rest)
+    variables.write_text(chained)
+    with pytest.raises(UserError, match=f"would lose {lost}"):
+        await shop.apply(service, rest)
+    await shop.delete(volumes=False)
+    with pytest.raises(UserError, match=f"would lose {lost}"):
+        await shop.apply(service, rest)
+    variables.write_text(f"DB_PASSWORD=\n{chained}")
+    await shop.apply(service, rest)
+
+
+async def test_a_credential_that_was_never_set_stops_no_deploy(shop: Shop) -> None:
+    service = "environment: {MAIL: 'smtp://a:${MAIL_PASSWORD}@mail', DB_URL: 'pg://a:${PASSWORD:-dev}@db/%s', N: '%s'}"
+    service, volumes = f"volumes: ['v:/v'], {service}", "volumes: {v: {}}"
+    await shop.apply(service % ("shop", 10), volumes)
+    await shop.apply(service % ("other", 1), volumes)
+    await shop.delete(volumes=False)
+    await shop.apply(service % ("other", 1), volumes)
+    assert "statefulset/db created" in shop.said
+
+
 @pytest.mark.parametrize("file", [".env", "db.env"])
 async def test_a_password_that_ends_at_a_dollar_sign_gets_a_note_without_its_rest(shop: Shop, file: str) -> None:
     (shop.folder / "db.env").touch()

@@ -29,7 +29,7 @@ from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.errors import ComposeError
 from cli.compose.load import extension, shell_words
 from cli.compose.load.fields import Fields, describe_value, quantity, text_of
-from cli.compose.load.interpolation import describe_incomplete, env_file, value_of
+from cli.compose.load.interpolation import describe_incomplete, env_file, incomplete_entries, value_of
 from cli.compose.notes import Blocker
 from kybern import linux
 from kybern.api.helpers import sysctls
@@ -65,6 +65,7 @@ def read(pod: PodBuilder) -> None:
             pod.note("entrypoint", "without `command:`, an empty entrypoint is the image's")
     elif container.get("args") == [] and "command" not in container:
         pod.note("command", "an empty command is the image's; set `entrypoint:` to run without it")
+    lost_variables.check_command(pod)
     _environment(pod)
     if (folder := hooks.working_dir(pod, fields, "working_dir")) is not None:
         container["workingDir"] = folder
@@ -124,20 +125,22 @@ def _environment(pod: PodBuilder) -> None:
     outer = pod.building.project.variables
     values: dict[str, str | None] = {}
     own = fields.pairs("environment")
-    incomplete: dict[str, None] = {}
+    gaps = dict(pod.building.project.gaps)
+    noted = incomplete_entries(gaps)
     for entry in fields.sections("env_file"):
         path = Path(entry.text("path") or "")
         required = "required" not in entry or entry.flag("required")
         if path.is_file():
             known = {k: v for part in (values, own, outer) for k, v in part.items() if v is not None}
-            values |= env_file(path, known, incomplete, raw=entry.text("format") == "raw")
+            values |= env_file(path, known, gaps, raw=entry.text("format") == "raw")
         elif required:
             pod.note("env_file", Blocker(f"{path} does not exist. Get the file, or give it `required: false`"))
-    for text in map(describe_incomplete, incomplete):
-        pod.note("env_file", text)
+    for incomplete in incomplete_entries(gaps):
+        if incomplete not in noted:
+            pod.note("env_file", describe_incomplete(incomplete))
     values |= own
     filled = {n: value_of(outer, n) if v is None else v for n, v in values.items()}
-    lost_variables.check(pod, filled, incomplete)
+    lost_variables.check_environment(pod, filled, gaps)
     for name, value in filled.items():
         if value is not None and names.environment(name):
             pod.note("environment", f"{name!r} is not a valid variable name")

@@ -1,12 +1,14 @@
-"""Refuses a deploy that would take variables from a service only because this computer lacks their values. Pure."""
+"""Refuses a deploy that would change a service's credential only because this computer lacks a variable. Pure."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 from cli.compose.convert.service.config_objects import content_of
 from cli.compose.convert.service.pod_builder import PodBuilder
+from cli.compose.load.interpolation import Gap, Gaps
 from cli.compose.notes import Blocker
 from kybern.document import Document
 from kybern.formatting import several
@@ -16,6 +18,8 @@ _CREDENTIAL = re.compile(
     r"(PASS|PWD|SECRET|TOKEN|CREDENTIAL|(API|ACCESS|PRIVATE)_?KEY|(KEYS?|SALT|DSN)(?![a-z]))(?!.*_FILE$)", re.I
 )
 _CONNECTION = re.compile(r"UR[LI]|CONNECTION", re.I)
+_COMMAND_FIELDS = ("entrypoint", "command")
+_Objects = Mapping[tuple[str, str], Mapping[str, Any]]
 
 
 def is_credential(name: str) -> bool:
@@ -23,52 +27,99 @@ def is_credential(name: str) -> bool:
     return bool(_CREDENTIAL.search(name))
 
 
-def check(pod: PodBuilder, values: Mapping[str, str | None], incomplete: Collection[str]) -> None:
-    """Add a blocking note if an unset variable would remove a value that the service has, or a part of it.
+def check_environment(pod: PodBuilder, values: Mapping[str, str | None], gaps: Gaps) -> None:
+    """Add a blocking note if unset variables would change the service's own.
 
-    In `values`, None stands for a variable that is passed through from the shell, and is not set there. `incomplete`
-    has the entries of the service's own files that use an unset variable.
+    In `values`, None stands for a variable that is passed through from the shell, and is not set there.
     """
+    lost = {}
+    for name, before in _variables_in(*present_container(pod)).items():
+        if name in values:
+            value = values[name]
+            lost[name] = _causes(
+                name, before, value or "", [Gap(name)] if value is None else gaps.get((name, value), ())
+            )
+    _refuse(pod, "environment", lost)
+
+
+def check_command(pod: PodBuilder) -> None:
+    """Add a blocking note if unset variables would change the service's command. Call this once the pod has it."""
+    container, objects = present_container(pod)
+    gaps = pod.building.project.gaps
+    for field in _COMMAND_FIELDS:
+        written = pod.definition.get(field)
+        texts = written if isinstance(written, list) else [written]
+        used = [gap for text in texts if isinstance(text, str) for gap in gaps.get((field, text), ())]
+        if used and container:
+            before, now = _command(container, _variables_in(container, objects)), _command(pod.container, pod.variables)
+            _refuse(pod, field, {f"a part of its {field}": _causes("", before, now, used)})
+
+
+def check_config(pod: PodBuilder, name: str, content: str, stored: bytes | None) -> None:
+    """Add a blocking note if unset variables would change the `content` of a config that the cluster has."""
+    gaps = pod.building.project.gaps.get(("configs", content), ())
+    if stored:
+        _refuse(pod, "configs", {f"a part of {name}": _causes("", stored.decode(errors="replace"), content, gaps)})
+
+
+def _causes(name: str, before: str | None, now: str, gaps: Iterable[Gap]) -> list[Gap]:
+    """Return the gaps that may be why a text changes. `before` is None if its Secret is gone."""
+    if before in ("", now):
+        return []
     # Leaving a variable unset is a usual way to switch an option off, so only credentials and connections count.
-    secrets = {
-        name: entry["valueFrom"]
-        for entry in present_variables(pod)
-        if "valueFrom" in entry and (name := entry["name"]) in values
-        if is_credential(name) or _CONNECTION.search(name)
-    }
-    project = pod.building.project
-    missing = [*project.missing, *(f"those of {entry}" for entry in (*project.incomplete, *incomplete))]
-    not_passed = [name for name in secrets if values[name] is None]
-    cut = [name for name in secrets if missing and _is_cut(values[name], _stored_value(pod, secrets[name]))]
-    if lost := [*cut, *not_passed]:
-        unset = ", ".join(sorted({*(missing if cut else ()), *not_passed}))
-        advice = f"Set these variables in the shell or in .env, where an empty value counts too: {unset}"
-        pod.note("environment", Blocker(f"the service would lose {several(lost)}. {advice}"))
+    guarded = (gap for gap in gaps if _is_guarded(name) or _is_guarded(gap.variable))
+    return [gap for gap in guarded if not gap.default or (before and not _had_default(before, now, gap.default))]
 
 
-def _is_cut(value: str | None, stored: str) -> bool:
-    """Return whether a value is empty, or is the stored one with parts left out, as a URL without its password is."""
-    if not value:
-        return value == ""
-    remaining = iter(stored)
-    return value != stored and all(character in remaining for character in value)
+def _had_default(before: str, now: str, default: str) -> bool:
+    """Return whether the earlier text has a default between the same characters, so that it lacked the variable too."""
+    places = re.findall(f"(?=(.{re.escape(default)}.))", f"\0{now}\0", re.DOTALL)
+    return all(place in f"\0{before}\0" for place in places)
 
 
-def _stored_value(pod: PodBuilder, source: Document) -> str:
-    """Return the value that an `env` entry has in the cluster; empty if its Secret is gone."""
-    reference = source.get("secretKeyRef", {})
-    secret = pod.building.settings.applied.get(("Secret", reference.get("name")), {})
-    return (content_of(secret, reference.get("key", "")) or b"").decode(errors="replace")
+def _is_guarded(name: str) -> bool:
+    return is_credential(name) or bool(_CONNECTION.search(name))
 
 
-def present_variables(pod: PodBuilder) -> Iterator[Document]:
-    """Yield the `env` entries that a service has in the cluster, or else had before `down` or in its parent project."""
+def _refuse(pod: PodBuilder, field: str, causes: Mapping[str, list[Gap]]) -> None:
+    if lost := [name for name, gaps in causes.items() if gaps]:
+        unset = {f"those of {gap.entry}" if gap.entry else gap.variable for name in lost for gap in causes[name]}
+        advice = (
+            f"Set these variables in the shell or in .env, where an empty value counts too: {', '.join(sorted(unset))}"
+        )
+        pod.note(field, Blocker(f"the service would lose {several(lost)}. {advice}"))
+
+
+def _command(container: Document, variables: Mapping[str, str | None]) -> str:
+    """Return a container's command with the words that its variables hide."""
+    hidden = {f"$({name})": value for name, value in variables.items() if value}
+    return " ".join(hidden.get(word, word) for field in ("command", "args") for word in container.get(field, ()))
+
+
+def _variables_in(container: Document, objects: _Objects) -> dict[str, str | None]:
+    """Return the values of a container's variables, with None where a Secret is gone."""
+    values: dict[str, str | None] = {}
+    for entry in container.get("env", ()):
+        content: bytes | None = entry.get("value", "").encode()
+        if source := entry.get("valueFrom", {}).get("secretKeyRef"):
+            content = content_of(objects.get(("Secret", source["name"]), {}), source["key"])
+        values[entry["name"]] = None if content is None else content.decode(errors="replace")
+    return values
+
+
+def present_container(pod: PodBuilder) -> tuple[Document, _Objects]:
+    """Return the container that a service has in the cluster, or else had before `down` or in its parent project.
+
+    The objects that hold its variables come with it. Both are empty for a new service.
+    """
     settings = pod.building.settings
-    for documents in (settings.applied.values(), settings.mounted.last_workloads, settings.parents_workloads):
+    for documents, objects in (
+        (settings.applied.values(), settings.applied),
+        (settings.mounted.last_workloads, settings.last_manifests),
+        (settings.parents_workloads, settings.parents_objects),
+    ):
         specs = (document.get("spec", {}).get("template", {}).get("spec", {}) for document in documents)
-        containers = (each for spec in specs for each in (*spec.get("initContainers", ()), *spec.get("containers", ())))
-        if own := [
-            each for each in containers if settings.mounted.renamed.get(each["name"], each["name"]) == pod.label
-        ]:
-            yield from own[0].get("env", ())
-            return
+        for each in (each for spec in specs for each in (*spec.get("initContainers", ()), *spec.get("containers", ()))):
+            if settings.mounted.renamed.get(each["name"], each["name"]) == pod.label:
+                return each, objects
+    return {}, {}

@@ -62,6 +62,8 @@ class ConvertOptions:
     rolled_out: frozenset[str] = frozenset()
     # The workloads of the project that this one is renamed or copied from.
     parents_workloads: Sequence[Mapping[str, Any]] = ()
+    # That project's objects, or else its last manifests, by kind and name.
+    parents_objects: Mapping[tuple[str, str], Mapping[str, Any]] = field(default_factory=dict)
     # The services whose exit the command waits for. Without `restart`, they are not restarted even if they fail.
     run_once: frozenset[str] = frozenset()
     # The project's own random text, which only its Secrets hold. Without it, the digest of a pod's variables, which the

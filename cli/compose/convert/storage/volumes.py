@@ -17,7 +17,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 
 from cli.compose import naming
-from cli.compose.convert.service import anonymous, tmpfs
+from cli.compose.convert.service import anonymous, lost_variables, tmpfs
 from cli.compose.convert.service.config_objects import content_object, content_of
 from cli.compose.convert.service.pod_builder import MAX_CONTENT_BYTES, PodBuilder
 from cli.compose.convert.storage import attributes, claims, drivers, every_node
@@ -350,6 +350,9 @@ def _source(pod: PodBuilder, name: str, part: str, kind: str) -> _Source:
         # Stored (0.6.0): it kept such a config in a ConfigMap.
         legacy, label = building.settings.applied.get(("ConfigMap", label), {}), label + naming.CONFIG_SUFFIX
         stored = building.settings.applied.get((kind, label), legacy)
+    last = building.settings.last_manifests.get((kind, label), {})
+    if contents is not None and file is None:
+        lost_variables.check_config(pod, name, contents.decode(), content_of(stored or last, key))
     if contents is None and (contents := content_of(stored, key)) is not None:
         building.notes.add("", f"{part}.{name}", f"{missing}; the {kind} keeps the contents that it has in the cluster")
     if contents is None:

@@ -25,6 +25,7 @@ from node.runtime.interface import (
     ContainerState,
     RuntimeEvent,
 )
+from node.runtime.processes import kill_all
 
 # The kernel's report that memory ran out may come after the exit that it caused.
 _SETTLE_TIME = timedelta(seconds=5)
@@ -42,6 +43,8 @@ class Containers:
         self._clock = clock
         # Containers during whose start the engine died. It calls them created, although they may have run.
         self.interrupted: set[str] = set()
+        # The containers that `end_failed_start` has dealt with.
+        self._ended_starts: set[str] = set()
         # When each container was signalled. See `_report_missed_exit`.
         self._signalled: dict[str, float] = {}
         # By kind: what was inspected, under the state that it was in. See `_is_settled`.
@@ -63,6 +66,15 @@ class Containers:
         finally:
             # See `_inspect_created`.
             self._inspect_cache[docker_config.KIND_CONTAINER].pop(container_id, None)
+
+    async def end_failed_start(self, container_id: str) -> None:
+        """Kill what runs of a container that has never started according to the engine.
+
+        If the engine or its containerd dies during a start, the process may run unseen, and beside its successor.
+        """
+        if container_id not in self._ended_starts:
+            await asyncio.to_thread(kill_all, [container_id])
+            self._ended_starts.add(container_id)
 
     async def sandbox_if_exists(self, sandbox_id: str) -> dict[str, Any] | None:
         """Like `sandbox`; None if it is gone."""
@@ -87,6 +99,7 @@ class Containers:
         """Remove a container by force, unless it is gone."""
         await self._client.call(calls.remove, container_id, seconds=timeouts.START)
         self.interrupted.discard(container_id)
+        self._ended_starts.discard(container_id)
         for kind in self._inspect_cache.values():
             kind.pop(container_id, None)
 

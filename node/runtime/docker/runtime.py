@@ -30,6 +30,7 @@ from node.runtime.interface import (
     ContainerConfig,
     ContainerResources,
     ContainerRuntimeError,
+    ContainerState,
     ContainerUsage,
     ExecResult,
     Image,
@@ -109,6 +110,8 @@ class DockerRuntime(Runtime):
         """Correct what the engine says of a container whose end it has not seen."""
         if listed.id in self._containers.interrupted:
             listed = convert.after_lost_start(listed)
+        if listed.state is ContainerState.EXITED and listed.started_at is None:
+            await self._containers.end_failed_start(listed.id)
         if convert.may_have_lost_power(listed) and listed.sandbox_id:
             sandbox = await self._containers.sandbox_if_exists(listed.sandbox_id)
             return listed if sandbox is None else convert.after_power_cut(listed, sandbox)

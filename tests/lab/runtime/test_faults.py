@@ -10,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from node.processes import all_pids
 from node.runtime.interface import ContainerRuntimeError, ContainerState, PodIdentity, Runtime, SandboxConfig
+from node.runtime.processes import is_member
 from tests.lab.containerd import Containerd
 from tests.lab.engine import Engine
 from tests.lab.network.hosts import retry
@@ -89,6 +91,10 @@ async def test_an_engine_that_is_killed_and_comes_back(fragile: Backend, survivo
     await pods.close()
 
 
+def has_containerd(docker: Engine) -> bool:
+    return "containerd" in {part["Name"] for part in docker.request("GET", "/version")["Components"]}
+
+
 def exit_unnoticed(docker: Engine, container: str) -> Path:
     """End a container while its shim cannot tell containerd. Return the socket, which was moved aside for that."""
     folder = docker.folder / "exec/containerd"
@@ -101,7 +107,7 @@ def exit_unnoticed(docker: Engine, container: str) -> Path:
     events.unlink()
     retry(events.exists, TIMEOUT)
     aside = events.rename(folder / "aside")
-    retry(lambda: "containerd" in {part["Name"] for part in docker.request("GET", "/version")["Components"]}, TIMEOUT)
+    retry(lambda: has_containerd(docker), TIMEOUT)
     os.kill(pid, signal.SIGTERM)
     retry(lambda: not Path(f"/proc/{pid}").exists(), TIMEOUT)
     return aside
@@ -119,6 +125,39 @@ async def test_an_exit_that_docker_has_missed_keeps_its_code(fragile: Engine, su
     await asyncio.sleep(1)
     assert fragile.exit_code(container) == 3
     aside.rename(aside.with_name("containerd.sock.ttrpc"))
+    await pods.close()
+
+
+# Once the file `armed` exists, it kills containerd between the start of a process and the answer to the engine.
+_RUNC = """#!/bin/sh
+runc "$@" || exit
+case " $* " in *" start "*) if rm {0}/armed; then kill -KILL $(cat {0}/exec/containerd/containerd.pid); fi ;; esac
+"""
+
+
+@pytest.mark.parametrize("fragile", ["docker"], indirect=True)
+async def test_a_container_whose_start_docker_reports_as_failed_does_not_run_on(
+    fragile: Engine, survivor: Runtime
+) -> None:
+    (runc := fragile.folder / "runc").write_text(_RUNC.format(fragile.folder))
+    runc.chmod(0o755)
+    fragile.settings["runtimes"] = {"fatal": {"path": str(runc)}}
+    await asyncio.to_thread(fragile.kill)
+    await asyncio.to_thread(fragile.start)
+    await answers(survivor)
+    pods = Pods(survivor)
+    container = await pods.create("sleep 100", sandbox=await pods.sandbox(runtime_handler="fatal"))
+    (fragile.folder / "armed").touch()
+    with pytest.raises(ContainerRuntimeError):
+        await survivor.start_container(container)
+    members = [pid for pid in all_pids() if is_member(pid, container)]
+    assert members
+    await pods.ended(container)
+    await asyncio.to_thread(retry, lambda: not any(is_member(pid, container) for pid in members), TIMEOUT)
+    # The engine would miss the sandbox's exit until it follows the events of its new containerd.
+    await asyncio.to_thread(retry, lambda: has_containerd(fragile), TIMEOUT)
+    await asyncio.to_thread(fragile.kill)
+    await asyncio.to_thread(fragile.start)
     await pods.close()
 
 

@@ -45,6 +45,12 @@
   line: '^(?!crash\.|restart\.).*sees\.seeded\.runs:'
   service: '^(?!.*/seeded)'
 
+- subject: The tries of a [task](../compose.md#servers-and-tasks) with `on-failure:N`
+  compose: They share one container, and `post_start` runs once.
+  kybern: Each is a new container, so that the last one's log stays. It begins with the image's files, and runs `post_start`.
+  line: '^crash\.\w+\.(sees\.seeded\.runs: "\d" != "\d \d"|hook: ".+" != "")'
+  service: '^(?!.*"(ports|expose|healthcheck)":).*"restart": "on-failure:\d'
+
 - subject: Anonymous volumes after `down`
   compose: The next `up` makes new ones.
   kybern: The service gets its earlier data, and the apply says so. `up -V` makes new ones.

@@ -86,8 +86,7 @@ class Player:
         seen: Document = {}
         for run in (run for run in self._runs(name)[-1:] if run.started > self._step_began):
             seen |= dict(self._order(name))
-            # A container may end or be removed meanwhile. Its missing facts then show as a difference.
-            if (log := self._side.observer.log(run)) is not None:
+            if (log := self._side.observer.log(run) or run.last_log) is not None:
                 seen["sees"] = _facts(log)
         for run in self._running(name)[-1:]:
             seen |= _facts(self._side.inside(run, "/probe", "reach", *self._addresses(name, peers), NAME=name))

@@ -36,6 +36,8 @@ class Run:
     exit_code: int | None = None
     # Its first process, once that is known.
     pid: int = 0
+    # Its log at its exit. Kybern soon removes the pod of a server that stays down.
+    last_log: bytes | None = None
 
 
 class Observer(ABC):
@@ -64,6 +66,7 @@ class Observer(ABC):
 
     def _exited(self, container: str, code: int, time: float) -> None:
         if run := self._running.pop(container, None):
+            run.last_log = self.log(run)
             run.exit_code, run.ended = code, time
 
 

@@ -158,6 +158,9 @@ class Sequence:
                 # Only Kybern could write to the volume then, and all later rows would differ.
                 if step.line.startswith("cp given") and not _has_container(self.sides[1], step.file.name, "db"):
                     continue
+                # Only Compose creates a service at `scale`, as the reference of the commands says.
+                if step.line.startswith("scale") and not _has_container(self.sides[1], step.file.name, "web"):
+                    continue
                 with ThreadPoolExecutor() as pool:
                     ours, theirs = pool.map(partial(self._take, step, projects), self.sides)
                 said = ours.pop("said"), theirs.pop("said")

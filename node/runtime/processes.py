@@ -20,6 +20,7 @@ _TOTAL_REAP_TIMEOUT = 2.0
 _REAP_INTERVAL = 0.001
 # A command that forks without end must not keep a thread.
 _MAX_ROUNDS = 10
+_WHOLE_ID = re.compile(r"[0-9a-f]{64}")
 
 
 def signal_of(name: str) -> int | None:
@@ -59,6 +60,8 @@ async def end_of_member(pid: int, container_id: str) -> None:
 
 def kill_all(container_ids: Collection[str]) -> None:
     """Send SIGKILL to every process of these containers, without waiting for their end. Blocks."""
+    # Anything shorter than a whole id could be a part of the names of other control groups.
+    container_ids = [each for each in container_ids if _WHOLE_ID.fullmatch(each)]
     killed: set[int] = set()
     # Again for those that were forked meanwhile.
     while True:

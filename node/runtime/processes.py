@@ -33,6 +33,9 @@ def signal_of(name: str) -> int | None:
 
 def is_member(pid: int, container_id: str) -> bool:
     """Whether this is a process of the container. The host does not see those of one in a virtual machine."""
+    # Anything shorter than a whole id could be a part of the names of other control groups.
+    if not _WHOLE_ID.fullmatch(container_id):
+        return False
     try:
         return container_id in Path(f"/proc/{pid}/cgroup").read_text()
     except OSError:
@@ -60,8 +63,6 @@ async def end_of_member(pid: int, container_id: str) -> None:
 
 def kill_all(container_ids: Collection[str]) -> None:
     """Send SIGKILL to every process of these containers, without waiting for their end. Blocks."""
-    # Anything shorter than a whole id could be a part of the names of other control groups.
-    container_ids = [each for each in container_ids if _WHOLE_ID.fullmatch(each)]
     killed: set[int] = set()
     # Again for those that were forked meanwhile.
     while True:

@@ -28,6 +28,7 @@ from cli.compose.convert.service import (
     behind_ingress,
     build,
     container,
+    lost_variables,
     networks,
     ofelia,
     shared_network,
@@ -94,6 +95,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
     scheduled = _tasks(pods, hosts, schedule)
     order = _start_order(conditions)
     for name, pod in pods.items():
+        lost_variables.check_commands(pod)
         variables.store(pod)
         _note_dependencies(pods, name, conditions[name])
     conditions = shared_network.join(pods, hosts, conditions)

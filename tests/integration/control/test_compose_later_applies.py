@@ -84,6 +84,9 @@ async def test_an_unset_variable_takes_no_part_of_a_credential(shop: Shop, place
         ("command: 'serve --requirepass ${DB_PASSWORD}'", "a part of its command"),
         ("entrypoint: [serve, '${DB_PASSWORD:+--requirepass=$DB_PASSWORD}']", "a part of its entrypoint"),
         ("configs: [c]", "a part of c"),
+        ("healthcheck: {test: 'ping -a ${DB_PASSWORD}'}", "a part of its healthcheck"),
+        ("pre_stop: [{command: [save, '${DB_PASSWORD}']}]", "a part of its pre_stop"),
+        ("x-kybern: {schedule: {dump: {at: '@daily', command: 'dump -p${DB_PASSWORD}'}}}", "a part of its x-kybern"),
     ],
 )
 async def test_an_unset_credential_changes_nothing_that_uses_it(shop: Shop, service: str, lost: str) -> None:
@@ -105,7 +108,8 @@ async def test_an_unset_credential_changes_nothing_that_uses_it(shop: Shop, serv
 
 async def test_a_credential_that_was_never_set_stops_no_deploy(shop: Shop) -> None:
     service = "environment: {MAIL: 'smtp://a:${MAIL_PASSWORD}@mail', DB_URL: 'pg://a:${PASSWORD:-dev}@db/%s', N: '%s'}"
-    service, volumes = f"volumes: ['v:/v'], {service}", "volumes: {v: {}}"
+    commands = "command: 'serve -a $TOKEN', healthcheck: {test: 'ping -a $TOKEN'}, pre_stop: [{command: 'save $TOKEN'}]"
+    service, volumes = f"volumes: ['v:/v'], {commands}, {service}", "volumes: {v: {}}"
     await shop.apply(service % ("shop", 10), volumes)
     await shop.apply(service % ("other", 1), volumes)
     await shop.delete(volumes=False)

@@ -65,7 +65,6 @@ def read(pod: PodBuilder) -> None:
             pod.note("entrypoint", "without `command:`, an empty entrypoint is the image's")
     elif container.get("args") == [] and "command" not in container:
         pod.note("command", "an empty command is the image's; set `entrypoint:` to run without it")
-    lost_variables.check_command(pod)
     _environment(pod)
     if (folder := hooks.working_dir(pod, fields, "working_dir")) is not None:
         container["workingDir"] = folder

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from cli.compose.convert.service.config_objects import content_of
 from cli.compose.convert.service.pod_builder import PodBuilder
+from cli.compose.load import extension
 from cli.compose.load.interpolation import Gap, Gaps
 from cli.compose.notes import Blocker
+from kybern.api.records.compose import hidden_commands
 from kybern.document import Document
 from kybern.formatting import several
 
@@ -18,7 +20,16 @@ _CREDENTIAL = re.compile(
     r"(PASS|PWD|SECRET|TOKEN|CREDENTIAL|(API|ACCESS|PRIVATE)_?KEY|(KEYS?|SALT|DSN)(?![a-z]))(?!.*_FILE$)", re.I
 )
 _CONNECTION = re.compile(r"UR[LI]|CONNECTION", re.I)
-_COMMAND_FIELDS = ("entrypoint", "command")
+# For each field with commands, its keys in a container or its `lifecycle`, and how its hidden variables' names begin.
+_COMMAND_FIELDS = {
+    "entrypoint": (("command",), ("ENTRYPOINT",)),
+    # After `entrypoint: []`, the words of `command` are the container's `command`.
+    "command": (("command", "args"), ("COMMAND", "ENTRYPOINT")),
+    "healthcheck": (("readinessProbe",), ("HEALTHCHECK",)),
+    "post_start": (("postStart",), ("POST_START",)),
+    "pre_stop": (("preStop",), ("PRE_STOP",)),
+    extension.KEY: ((), ("BACKUP", "TASK")),
+}
 _Objects = Mapping[tuple[str, str], Mapping[str, Any]]
 
 
@@ -42,16 +53,14 @@ def check_environment(pod: PodBuilder, values: Mapping[str, str | None], gaps: G
     _refuse(pod, "environment", lost)
 
 
-def check_command(pod: PodBuilder) -> None:
-    """Add a blocking note if unset variables would change the service's command. Call this once the pod has it."""
-    container, objects = present_container(pod)
+def check_commands(pod: PodBuilder) -> None:
+    """Add a blocking note if unset variables would change a command of the service. Call this once it has them all."""
     gaps = pod.building.project.gaps
     for field in _COMMAND_FIELDS:
-        written = pod.definition.get(field)
-        texts = written if isinstance(written, list) else [written]
-        used = [gap for text in texts if isinstance(text, str) for gap in gaps.get((field, text), ())]
-        if used and container:
-            before, now = _command(container, _variables_in(container, objects)), _command(pod.container, pod.variables)
+        if used := [gap for text in _texts_in(pod.definition.get(field)) for gap in gaps.get((field, text), ())]:
+            container, objects = present_container(pod)
+            before = _commands(field, container, _variables_in(container, objects))
+            now = _commands(field, pod.container, pod.variables)
             _refuse(pod, field, {f"a part of its {field}": _causes("", before, now, used)})
 
 
@@ -90,10 +99,22 @@ def _refuse(pod: PodBuilder, field: str, causes: Mapping[str, list[Gap]]) -> Non
         pod.note(field, Blocker(f"the service would lose {several(lost)}. {advice}"))
 
 
-def _command(container: Document, variables: Mapping[str, str | None]) -> str:
-    """Return a container's command with the words that its variables hide."""
-    hidden = {f"$({name})": value for name, value in variables.items() if value}
-    return " ".join(hidden.get(word, word) for field in ("command", "args") for word in container.get(field, ()))
+def _texts_in(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _texts_in(each)
+
+
+def _commands(field: str, container: Document, variables: Mapping[str, str | None]) -> str:
+    """Return the words that a field has given a container, whether they are in its spec or hidden in its variables."""
+    keys, names = _COMMAND_FIELDS[field]
+    prefixes = tuple(hidden_commands.PREFIX + name for name in names)
+    hidden = {f"$({name})": value or "" for name, value in variables.items() if name.startswith(prefixes)}
+    parts = {**container, **container.get("lifecycle", {})}
+    words = [hidden.pop(word, word) for key in keys for word in _texts_in(parts.get(key))]
+    return " ".join((*words, *hidden.values()))
 
 
 def _variables_in(container: Document, objects: _Objects) -> dict[str, str | None]:

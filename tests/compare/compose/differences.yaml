@@ -121,6 +121,15 @@
   line: '^(crash|edit|again)\.\w+\.(reaches\..*: "yes"|resolver: "Name") != ""'
   service: '"service:'
 
+# A service that follows the replaced one is restarted with it.
+- subject: '`network_mode: service:`'
+  compose: Each container is replaced alone, and the guest loses its network when the other one restarts.
+  kybern: An edit of either replaces both, and the network outlives a crash.
+  line: '^edit\.\w+\.starts: 1 != 0'
+  service: '"alpha": \{[^{}]*"restart": true|"(links|volumes_from)": \["alpha'
+  project: '"service:'
+  diverges: true
+
 - subject: The mode of a `tmpfs`
   compose: Older versions of runc take the mode of the folder beneath it, which after a crash is 755.
   kybern: As written, or 1777.

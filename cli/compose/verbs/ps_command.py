@@ -138,7 +138,8 @@ def fields_of(
         "Image": container.image,
         "State": container.state,
         "Health": container.health,
-        "ExitCode": container.exit_code,
+        # Docker forgets the code of the last run once the next one has started.
+        "ExitCode": 0 if container.state in ("running", "dead") else container.exit_code,
         "Restarts": container.restarts,
         "CreatedAt": rfc3339(container.created_at) if container.created_at else "",
         "Node": container.node,

@@ -6,7 +6,7 @@ import pytest
 
 from cli.compose import naming
 from cli.compose.verbs.containers import Container, containers_in
-from cli.compose.verbs.ps_command import status_text
+from cli.compose.verbs.ps_command import fields_of, status_text
 from cli.compose.verbs.wait_command import Exits
 from kybern.api.records.compose.finished_pods import ON_FAILURE, RESTART, STOPPED
 from kybern.clock import rfc3339
@@ -28,6 +28,12 @@ def seen(age, *, state=RUNNING, ready=False, changed=0, reason="", spec=CHECK, a
     }
     (container,) = containers_in([pod], START + timedelta(seconds=age))
     return container
+
+
+@pytest.mark.parametrize(("state", "code"), [("running", 0), ("restarting", 143), ("exited", 143)])
+def test_ps_shows_no_exit_code_of_an_earlier_run_for_a_running_container(state, code):
+    container = Container("web-1", "web", "a", state, exit_code=143, restarts=1)
+    assert fields_of(container, "web", "shop", [], is_whole=True)["ExitCode"] == code
 
 
 def test_a_check_that_passes_makes_a_container_healthy():

@@ -164,6 +164,7 @@ def _tasks(
         if original := pod.building.settings.mounted.record.original:
             scheduled[name] = staging.without_tasks_of(original, name, scheduled[name], pod.building.notes)
         pod.variables |= {key: text for task in scheduled[name] for key, text in tasks.hidden_values(task).items()}
+        pod.gaps["labels"] = [gap for task in scheduled[name] for gap in task.gaps]
         names += [tasks.name_of(pod.label, task) for task in scheduled[name]]
         if scheduled[name] and name in hosts:
             raise ComposeError(f"{name} has the network of {hosts[name]}, which a scheduled task of it cannot join")

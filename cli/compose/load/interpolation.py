@@ -86,17 +86,16 @@ class Variables:
     def _noted(self, template: str, path: str, keys: tuple[str, ...]) -> str:
         text, written = self.text(template, path), template.replace("$$", "$")
         field = "".join(keys[2:3] if keys[:1] == ("services",) else keys[:1])
+        # Labels may be written as a list of NAME=VALUE.
+        texts = (text, text.partition("=")[2]) if keys[-1:] == ("labels",) else (text,)
         if self.last_gaps and field == "environment":
             # Variables may be written as a list of NAME=VALUE.
             name, _, value = "=".join((*keys[3:], text)).partition("=")
             self.gaps[name, value] = self.last_gaps
         elif self.last_gaps:
-            self.gaps[field, text] = self.last_gaps
+            self.gaps.update({(field, each): self.last_gaps for each in texts})
         if text != written:
-            self.interpolated[field, text] = written
-            # Labels may be written as a list of NAME=VALUE.
-            if keys[-1:] == ("labels",):
-                self.interpolated[field, text.partition("=")[2]] = written
+            self.interpolated.update({(field, each): written for each in texts})
         return text
 
     def text(self, template: str, path: str) -> str:

@@ -22,6 +22,7 @@ from tests.integration.control.compose_shop import Shop, open_shop
 from tests.waiting import eventually_async
 
 FIRST, SECOND = (f"sha256:{digit * 64}" for digit in "12")
+OFELIA_JOB = "ofelia.enabled=true, ofelia.job-exec.a.schedule=@daily, ofelia.job-exec.a.command=dump -p$DB_PASSWORD"
 
 
 @pytest.fixture
@@ -87,6 +88,11 @@ async def test_an_unset_variable_takes_no_part_of_a_credential(shop: Shop, place
         ("healthcheck: {test: 'ping -a ${DB_PASSWORD}'}", "a part of its healthcheck"),
         ("pre_stop: [{command: [save, '${DB_PASSWORD}']}]", "a part of its pre_stop"),
         ("x-kybern: {schedule: {dump: {at: '@daily', command: 'dump -p${DB_PASSWORD}'}}}", "a part of its x-kybern"),
+        ("x-kybern: {backup: {pre: [dump, '-p${DB_PASSWORD}']}}", "a part of its x-kybern"),
+        ("pre_stop: [{command: save, environment: [DB_PASSWORD]}]", "a part of its pre_stop"),
+        ("post_start: [{command: load, environment: ['P=$DB_PASSWORD']}]", "a part of its post_start"),
+        (f"labels: [{OFELIA_JOB}]", "a part of its labels"),
+        (f"deploy: {{labels: [{OFELIA_JOB}]}}", "a part of its labels"),
     ],
 )
 async def test_an_unset_credential_changes_nothing_that_uses_it(shop: Shop, service: str, lost: str) -> None:
@@ -109,6 +115,7 @@ async def test_an_unset_credential_changes_nothing_that_uses_it(shop: Shop, serv
 async def test_a_credential_that_was_never_set_stops_no_deploy(shop: Shop) -> None:
     service = "environment: {MAIL: 'smtp://a:${MAIL_PASSWORD}@mail', DB_URL: 'pg://a:${PASSWORD:-dev}@db/%s', N: '%s'}"
     commands = "command: 'serve -a $TOKEN', healthcheck: {test: 'ping -a $TOKEN'}, pre_stop: [{command: 'save $TOKEN'}]"
+    commands += f", labels: [{OFELIA_JOB}], x-kybern: {{backup: {{pre: [dump, '-p$TOKEN']}}}}"
     service, volumes = f"volumes: ['v:/v'], {commands}, {service}", "volumes: {v: {}}"
     await shop.apply(service % ("shop", 10), volumes)
     await shop.apply(service % ("other", 1), volumes)

@@ -11,7 +11,7 @@ from cli.compose.convert.service import variables
 from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.errors import ComposeError
 from cli.compose.load.fields import Fields, text_of
-from cli.compose.load.interpolation import value_of
+from cli.compose.load.interpolation import Gap, value_of
 from cli.compose.notes import Blocker
 from kybern.api.records.compose.docker_extras import Hook
 from kybern.document import Document
@@ -48,6 +48,7 @@ def _hook(pod: PodBuilder, key: str, name: str, entry: Fields, command: Sequence
     entry.put("environment", written)
     outer = pod.building.project.variables
     values = {n: value_of(outer, n) if value is None else value for n, value in entry.pairs("environment").items()}
+    pod.gaps.setdefault(key, []).extend(Gap(n) for n, value in values.items() if value is None)
     environment = {n: _hide(pod, f"{name}_env_{i}", v) for i, (n, v) in enumerate(values.items()) if v is not None}
     if entry.flag("privileged") and not pod.container.get("securityContext", {}).get("privileged"):
         pod.note(key, Blocker("a hook has no more privileges than its container; move `privileged` to the service"))

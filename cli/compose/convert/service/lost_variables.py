@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from cli.compose.convert.service.config_objects import content_of
 from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.load import extension
 from cli.compose.load.interpolation import Gap, Gaps
 from cli.compose.notes import Blocker
+from kybern.api.records.backups.volume_transfers import HOOK_CONTAINER, POST_HOOK, PRE_HOOK
 from kybern.api.records.compose import hidden_commands
 from kybern.document import Document
 from kybern.formatting import several
@@ -20,7 +21,8 @@ _CREDENTIAL = re.compile(
     r"(PASS|PWD|SECRET|TOKEN|CREDENTIAL|(API|ACCESS|PRIVATE)_?KEY|(KEYS?|SALT|DSN)(?![a-z]))(?!.*_FILE$)", re.I
 )
 _CONNECTION = re.compile(r"UR[LI]|CONNECTION", re.I)
-# For each field with commands, its keys in a container or its `lifecycle`, and how its hidden variables' names begin.
+# For each field with commands, its keys in a container, its `lifecycle` or the pod's annotations, and how the names of
+# its hidden variables begin.
 _COMMAND_FIELDS = {
     "entrypoint": (("command",), ("ENTRYPOINT",)),
     # After `entrypoint: []`, the words of `command` are the container's `command`.
@@ -28,9 +30,19 @@ _COMMAND_FIELDS = {
     "healthcheck": (("readinessProbe",), ("HEALTHCHECK",)),
     "post_start": (("postStart",), ("POST_START",)),
     "pre_stop": (("preStop",), ("PRE_STOP",)),
-    extension.KEY: ((), ("BACKUP", "TASK")),
+    extension.KEY: ((PRE_HOOK, POST_HOOK), ("BACKUP", "TASK")),
+    "labels": ((), ("TASK",)),
 }
-_Objects = Mapping[tuple[str, str], Mapping[str, Any]]
+
+
+class Present(NamedTuple):
+    """A service's container as it was last deployed."""
+
+    container: Document
+    # The pod's annotations, if their backup hooks are this container's.
+    annotations: Mapping[str, str]
+    # The objects that hold its variables, by kind and name.
+    objects: Mapping[tuple[str, str], Mapping[str, Any]]
 
 
 def is_credential(name: str) -> bool:
@@ -44,7 +56,7 @@ def check_environment(pod: PodBuilder, values: Mapping[str, str | None], gaps: G
     In `values`, None stands for a variable that is passed through from the shell, and is not set there.
     """
     lost = {}
-    for name, before in _variables_in(*present_container(pod)).items():
+    for name, before in _variables_of(present(pod)).items():
         if name in values:
             value = values[name]
             lost[name] = _causes(
@@ -57,10 +69,12 @@ def check_commands(pod: PodBuilder) -> None:
     """Add a blocking note if unset variables would change a command of the service. Call this once it has them all."""
     gaps = pod.building.project.gaps
     for field in _COMMAND_FIELDS:
-        if used := [gap for text in _texts_in(pod.definition.get(field)) for gap in gaps.get((field, text), ())]:
-            container, objects = present_container(pod)
-            before = _commands(field, container, _variables_in(container, objects))
-            now = _commands(field, pod.container, pod.variables)
+        # Most labels hold no command, and those that do may be another service's.
+        texts = () if field == "labels" else _texts_in(pod.definition.get(field))
+        if used := [*pod.gaps.get(field, ()), *(gap for text in texts for gap in gaps.get((field, text), ()))]:
+            last = present(pod)
+            before = _commands(field, {**last.container, **last.annotations}, _variables_of(last))
+            now = _commands(field, {**pod.container, **pod.annotations}, pod.variables)
             _refuse(pod, field, {f"a part of its {field}": _causes("", before, now, used)})
 
 
@@ -117,21 +131,21 @@ def _commands(field: str, container: Document, variables: Mapping[str, str | Non
     return " ".join((*words, *hidden.values()))
 
 
-def _variables_in(container: Document, objects: _Objects) -> dict[str, str | None]:
+def _variables_of(last: Present) -> dict[str, str | None]:
     """Return the values of a container's variables, with None where a Secret is gone."""
     values: dict[str, str | None] = {}
-    for entry in container.get("env", ()):
+    for entry in last.container.get("env", ()):
         content: bytes | None = entry.get("value", "").encode()
         if source := entry.get("valueFrom", {}).get("secretKeyRef"):
-            content = content_of(objects.get(("Secret", source["name"]), {}), source["key"])
+            content = content_of(last.objects.get(("Secret", source["name"]), {}), source["key"])
         values[entry["name"]] = None if content is None else content.decode(errors="replace")
     return values
 
 
-def present_container(pod: PodBuilder) -> tuple[Document, _Objects]:
+def present(pod: PodBuilder) -> Present:
     """Return the container that a service has in the cluster, or else had before `down` or in its parent project.
 
-    The objects that hold its variables come with it. Both are empty for a new service.
+    It is empty for a new service.
     """
     settings = pod.building.settings
     for documents, objects in (
@@ -139,8 +153,10 @@ def present_container(pod: PodBuilder) -> tuple[Document, _Objects]:
         (settings.mounted.last_workloads, settings.last_manifests),
         (settings.parents_workloads, settings.parents_objects),
     ):
-        specs = (document.get("spec", {}).get("template", {}).get("spec", {}) for document in documents)
-        for each in (each for spec in specs for each in (*spec.get("initContainers", ()), *spec.get("containers", ()))):
-            if settings.mounted.renamed.get(each["name"], each["name"]) == pod.label:
-                return each, objects
-    return {}, {}
+        for template in (document.get("spec", {}).get("template", {}) for document in documents):
+            spec, annotations = template.get("spec", {}), template.get("metadata", {}).get("annotations", {})
+            for each in (*spec.get("initContainers", ()), *spec.get("containers", ())):
+                if settings.mounted.renamed.get(each["name"], each["name"]) == pod.label:
+                    has_hooks = annotations.get(HOOK_CONTAINER) == each["name"]
+                    return Present(each, annotations if has_hooks else {}, objects)
+    return Present({}, {}, {})

@@ -161,6 +161,7 @@ def _task(project: Project, schedulers: list[str], name: str, settings: Mapping[
         raise _UnconvertibleError(f"its command or environment cannot be read: {error}") from None
     if is_exec and not command:
         raise _UnconvertibleError("it has no command")
+    texts = [(key, text) for key in ("labels", "deploy") for text in settings.values()]
     task = Task(
         name,
         _without_seconds(words, _counts_seconds(project, schedulers)),
@@ -169,7 +170,8 @@ def _task(project: Project, schedulers: list[str], name: str, settings: Mapping[
         zone,
         dict(entry.partition("=")[::2] for entry in entries if entry and is_exec),
         may_overlap=is_exec and settings.get("no-overlap", "").lower() not in ("true", "t", "1"),
-        has_variables=any(project.has_variables(key, [*settings.values()]) for key in ("labels", "deploy")),
+        has_variables=any(project.has_variables(*each) for each in texts),
+        gaps=[gap for each in texts for gap in project.gaps.get(each, ())],
     )
     if problem := tasks.problem_of(task):
         raise _UnconvertibleError(problem)

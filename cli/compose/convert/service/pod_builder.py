@@ -18,6 +18,7 @@ from cli.compose.convert.https_choices import HttpsChoices
 from cli.compose.errors import ComposeError
 from cli.compose.inspected import InspectedImage
 from cli.compose.load.fields import Fields
+from cli.compose.load.interpolation import Gap
 from cli.compose.load.project import Project
 from cli.compose.mounted import Mounted
 from cli.compose.notes import Blocker, Notes, Remark
@@ -115,6 +116,8 @@ class PodBuilder:
     binds: list[str] = field(default_factory=list)
     # The container's variables, which `variables.py` puts into a Secret.
     variables: dict[str, str] = field(default_factory=dict)
+    # By field, the unset variables that its commands use, if the field's own texts do not show them.
+    gaps: dict[str, list[Gap]] = field(default_factory=dict)
     # Whether the service writes to a node's folder.
     writes_to_host: bool = False
     # Whether the service has a restriction that cannot be converted, so that it must not run.

@@ -16,6 +16,7 @@ from cli.compose.convert.service import one_off, variables
 from cli.compose.convert.service.pod_builder import PodBuilder
 from cli.compose.errors import ComposeError
 from cli.compose.load import extension, schema
+from cli.compose.load.interpolation import Gap
 from cli.compose.load.project import Project
 from kybern.api.syntax import formats
 from kybern.document import Document
@@ -36,6 +37,8 @@ class Task:
     may_overlap: bool = False
     # Whether its command or its environment has got a variable's value.
     has_variables: bool = False
+    # The unset variables that Ofelia's labels use for it.
+    gaps: Sequence[Gap] = ()
 
 
 def read(project: Project, service: str) -> Iterator[Task]:

@@ -93,7 +93,7 @@ def _key(pod: PodBuilder, name: str, stored: Mapping[str, bytes]) -> str:
 
 def _keys_to_keep(pod: PodBuilder, stored: Collection[str], wanted: Set[str]) -> list[str]:
     """Return the stored keys that a pod may still need. Only a change of the variables drops any, so `up` settles."""
-    entries = lost_variables.present_container(pod)[0].get("env", ())
+    entries = lost_variables.present(pod).container.get("env", ())
     used = {entry.get("valueFrom", {}).get("secretKeyRef", {}).get("key") for entry in entries} - {None}
     # After an update that has not ended, the pods of any earlier one may run.
     keeps_all = used == wanted or pod.label not in pod.building.settings.rolled_out

@@ -453,7 +453,7 @@ NOT_STARTED = _reason("NotStarted")
 CRASHES = _reason("Crashes")
 ENDS_AT_ONCE = _reason("EndsAtOnce")
 OUT_OF_MEMORY = _reason("OutOfMemory")
-# A Compose service that others use has exited, and its `restart` does not start it again.
+# A Compose service has failed, or one that others use has exited, and its `restart` does not start it again.
 EXITED = _reason("Exited")
 # It has gone down with its node or its runtime, as in a power cut, and has not come back or keeps doing so.
 WENT_DOWN_WITH_NODE = _reason("WentDownWithNode")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
+from datetime import datetime, timedelta
 
 from kybern import reasons
 from kybern.api import wellknown
@@ -12,7 +14,7 @@ from kybern.api.syntax.counts import parse_count
 from kybern.api.types import Node, Pod
 from kybern.explain.model import Diagnosis, State, also, broken, fine, waiting
 from kybern.findings import Finding, Next, Ref
-from kybern.formatting import count, kubectl, ref
+from kybern.formatting import command_line, count, kubectl, ref
 from master.explain.cluster_state import AnyObject, ClusterState
 from master.explain.kinds.admission import refused
 from master.explain.kinds.ignored import not_carried_out
@@ -38,7 +40,7 @@ def _selector(owner: AnyObject) -> object:
 
 def explain_deployment(world: ClusterState, deployment: AnyObject) -> Diagnosis:
     """The verdict on a Deployment: its newest ReplicaSet counts."""
-    if (verdict := _finished(deployment)) is not None:
+    if (verdict := _finished(deployment, world.now)) is not None:
         return verdict
     about, desired = ref(deployment), int(deployment.wanted.get("replicas", 1))
     sets = [
@@ -71,7 +73,7 @@ def explain_deployment(world: ClusterState, deployment: AnyObject) -> Diagnosis:
     return fine(about, says if desired else "is scaled to 0 on purpose", below)
 
 
-def _finished(workload: AnyObject) -> Diagnosis | None:
+def _finished(workload: AnyObject, now: datetime) -> Diagnosis | None:
     """The verdict on a workload that was scaled to 0 because its pods have finished; None for any other."""
     about, annotations, replicas = ref(workload), workload.metadata.annotations, workload.wanted.get("replicas")
     # A ReplicaSet has copies of its Deployment's annotations.
@@ -85,6 +87,11 @@ def _finished(workload: AnyObject) -> Diagnosis | None:
         return broken(about, f"has exited with {ending.exit_code}", Finding(reasons.OUT_OF_MEMORY, cause, step, about))
     cause = f"The program of {about.name} has exited with {ending.exit_code}, and is not restarted."
     step = Next("Start it", kubectl(about.namespace, "scale", str(about), "--replicas=1"))
+    if ending.exit_code:
+        # Its pods are gone, but nodes keep their logs. The period begins at least an hour before the exit.
+        hours = max(math.ceil((now - ending.at) / timedelta(hours=1)), 0) + 1
+        command = command_line("kybern", "logs", str(about), "-n", about.namespace, "--since", f"{hours}h")
+        step = Next("Read its log, fix the error and start it again", command)
     return broken(about, f"has exited with {ending.exit_code}", Finding(reasons.EXITED, cause, step, about))
 
 
@@ -151,7 +158,7 @@ def unattended(owner: AnyObject, about: Ref) -> Diagnosis | None:
 
 def explain_pod_owner(world: ClusterState, owner: AnyObject) -> Diagnosis:
     """The verdict on a ReplicaSet, StatefulSet, DaemonSet or ReplicationController."""
-    if (verdict := _finished(owner)) is not None:
+    if (verdict := _finished(owner, world.now)) is not None:
         return verdict
     about, (desired, created, ready) = ref(owner), _counts(owner)
     where = home(world, owner)

@@ -143,7 +143,7 @@ def test_a_reset_database_does_not_run_a_renamed_script_twice(user: User) -> Non
 def test_a_crash_leads_to_the_log(user: User) -> None:
     user.write(f"services: {{web: {{{BOX}, command: [sh, -c, 'echo no database; exit 3']}}}}")
     user.compose("up -d")
-    assert "no database" in user.follow(user.until("ps", "exit code 3"), "logs")
+    assert "no database" in user.follow(user.until("ps", "has exited with 3"), "logs")
 
 
 def test_verbs_for_a_service_that_does_not_run_lead_to_its_start(user: User) -> None:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import msgspec
+import pytest
 
 from kybern.api.records.compose import finished_pods
 from kybern.api.types import Pod
@@ -21,3 +24,14 @@ async def test_a_service_that_was_killed_for_its_memory_is_said_to_be() -> None:
     finding = (await cluster.why("deployment", "hog")).finding
     assert finding is not None
     assert finding.reason == "OutOfMemory"
+
+
+@pytest.mark.parametrize(("age", "since"), [(timedelta(0), "1h"), (timedelta(days=5, minutes=59), "122h")])
+async def test_a_service_that_has_failed_leads_to_the_log_of_its_last_run(age: timedelta, since: str) -> None:
+    ending = msgspec.json.encode(finished_pods.Ending(THEN - age, exit_code=3)).decode()
+    cluster = Cluster()
+    web = document("apps/v1", "Deployment", "web", annotations={finished_pods.ENDING: ending})
+    cluster.add(web | {"spec": {"replicas": 0}})
+    finding = (await cluster.why("deployment", "web")).finding
+    assert finding is not None
+    assert finding.next.command == f"kybern logs deployment/web -n default --since {since}"

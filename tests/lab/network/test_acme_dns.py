@@ -113,7 +113,9 @@ async def test_a_wildcard_is_issued_with_its_apex_and_renewed(proxy: Proxy, bind
                 await new_serial(proxy, pebble, "any.shop.example", first)
                 await new_serial(proxy, pebble, "shop.example", first)
                 await comes(lambda: not noted(proxy))
-    assert bind.log.read_text().count("adding an RR at '_acme-challenge.shop.example' TXT") >= 4
+    # Pebble reuses one authorization in a hundred even when told to reuse none. The alias has its record elsewhere.
+    added = bind.log.read_text().count("adding an RR at '_acme-challenge.shop.example' TXT")
+    assert added >= pebble.log.read_text().count("authorizations in the db") - 1 >= 2
     assert bind.ask("_acme-challenge.shop.example") == bind.ask("target.shop.example") == []
 
 

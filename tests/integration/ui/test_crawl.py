@@ -16,7 +16,8 @@ from tests.integration.ui.cluster import Shown, fill, shown, token
 from tests.integration.ui.conftest import windows_of
 from tests.integration.ui.projects import compose_up
 
-pytestmark = [pytest.mark.asyncio(loop_scope="session"), pytest.mark.timeout(600)]
+# A crawl opens every page, which takes over ten minutes on a slow machine beside other parts.
+pytestmark = [pytest.mark.asyncio(loop_scope="session"), pytest.mark.timeout(1500)]
 
 CRAWLER = Path(__file__).with_name("crawler.js").read_text()
 # What shows that the crawler has come far enough, for each role.

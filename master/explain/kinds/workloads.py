@@ -14,7 +14,7 @@ from kybern.api.syntax.counts import parse_count
 from kybern.api.types import Node, Pod
 from kybern.explain.model import Diagnosis, State, also, broken, fine, waiting
 from kybern.findings import Finding, Next, Ref
-from kybern.formatting import command_line, count, kubectl, ref
+from kybern.formatting import argument, command_line, count, kubectl, ref
 from master.explain.cluster_state import AnyObject, ClusterState
 from master.explain.kinds.admission import refused
 from master.explain.kinds.ignored import not_carried_out
@@ -90,7 +90,7 @@ def _finished(workload: AnyObject, now: datetime) -> Diagnosis | None:
     if ending.exit_code:
         # Its pods are gone, but nodes keep their logs. The period begins at least an hour before the exit.
         hours = max(math.ceil((now - ending.at) / timedelta(hours=1)), 0) + 1
-        command = command_line("kybern", "logs", str(about), "-n", about.namespace, "--since", f"{hours}h")
+        command = command_line("kybern", "logs", str(about), "-n", about.namespace, "--since", argument(f"{hours}h"))
         step = Next("Read its log, fix the error and start it again", command)
     return broken(about, f"has exited with {ending.exit_code}", Finding(reasons.EXITED, cause, step, about))
 
